@@ -178,6 +178,171 @@ class Told(NodeTest):
         self.assertIn("Not this week", cancelled["detail"])
         self.assertEqual(self.kinds("chat", 1), [("change.cancelled", "banner")])
 
+    def test_an_automatic_change_has_its_reason(self):
+        self.listen("versions", "--event change.flag")
+        self.node.run("rollout start cart --by-time --stages 50:2s,100:1h")
+
+        self.assertIn("its time has passed", self.heard("versions", 2)[1]["summary"])
+        self.assertIn("its time has passed", self.newest_version("cart")["description"])
+        self.assertIn("its time has passed", self.records("cart")[0]["title"])
+
+    def test_a_ramps_step_and_a_removed_variant_are_told(self):
+        node = self.node
+        node.run("flag set offer --type string --variant a=a --variant b=b --variant c=c --default a")
+        node.run("experiment run offer --metric buy --autopilot --guardrail crash")
+        node.run(
+            "experiment create climb --flag cart --arm off --arm on --primary-metric buy"
+            " --policy ramp --step 5%:2s --step 20%:1h"
+        )
+        node.run("autonomy set cart --growth A4")
+        node.run("experiment start climb")
+        self.listen("offer", "--flag offer")
+        self.listen("cart", "--flag cart --event change.flag")
+
+        users = range(3000)
+        ramp = [f"r{user},{'off' if user % 20 else 'on'}" for user in range(2000)]
+        offer = [f"u{user},{'abc'[user % 3]}" for user in users]
+        outcomes = [f"u{user},buy" for user in users if user % 5 == 0]
+        outcomes += [f"u{user},crash" for user in users if user % (2 if user % 3 == 2 else 20) == 0]
+        for command, rows in (
+            ("exposure send --experiment climb", ["unit,variant", *ramp]),
+            ("exposure send --experiment offer-test", ["unit,variant", *offer]),
+            ("outcome send", ["unit,metric,value", *(f"{row},1" for row in outcomes)]),
+        ):
+            path = node.folder / "events.csv"
+            path.write_text("\n".join(rows))
+            node.run(f"{command} --file {path}")
+
+        for key in ("offer", "cart"):
+            with self.subTest(key):
+                self.assertEqual(self.kinds(key, 1)[0], ("change.flag", key))
+                version = self.newest_version(key)
+                self.assertEqual(version["change"], "reallocate")
+                self.assertIn(version["description"], self.heard(key, 1)[0]["summary"])
+                records = node.read(f"audit list --flag {key} --in production --action decision.submit")["records"]
+                self.assertIn(version["description"], [record["title"] for record in records])
+
+    def test_a_shared_rule_is_told_to_the_flags_that_use_it(self):
+        node = self.node
+        rule = self.file("rule.json", {"==": [{"var": "country"}, "DE"]})
+        node.run(f"environment set production --evaluator eu={rule}")
+        node.run("""flag set cart --update --targeting '{"if":[{"$ref":"eu"},"on","off"]}'""")
+        self.listen("all")
+        rule = self.file("rule.json", {"==": [{"var": "country"}, "FR"]})
+        node.run(f"environment set production --evaluator eu={rule}")
+
+        self.assertEqual(self.kinds("all", 1), [("change.flag", "cart")])
+        self.assertIn("shared rules", self.heard("all", 1)[0]["summary"])
+
+    def test_a_prerequisites_change_is_told_to_the_flags_that_require_it(self):
+        node = self.node
+        node.run("flag on search")
+        node.run("flag set cart --update --prerequisite search=on")
+        node.run("flag set banner --update --prerequisite cart=on")
+        self.listen("banner", "--flag banner")
+        self.listen("all")
+        node.run("flag set search --update --description Search")
+        node.run("trip search --reason 'The index is down'")
+        node.run("flag set banner --update --description Banner")
+
+        last = ("change.flag", "banner")
+        self.assertEqual(self.kinds("banner", 2), [last, last])
+        self.assertRegex(self.heard("banner", 2)[0]["summary"], "banner requires search.*The index is down")
+        self.assertEqual(self.kinds("all", 3), [("change.flag", "search"), ("flag.trip", "search"), last])
+
+    def test_a_persons_last_advance_completes_the_rollout(self):
+        self.node.run("rollout start cart --by-time --stages 50:1h,100")
+        self.listen("releases", "--event rollout.stage,rollout.completed")
+        self.node.run("rollout advance cart --reason 'Looks fine'")
+        self.node.run("rollout advance cart --reason 'Still fine'")
+
+        self.assertEqual(self.kinds("releases", 2), [("rollout.stage", "cart"), ("rollout.completed", "cart")])
+
+    def test_a_review_names_the_author_and_the_objection(self):
+        node = self.node
+        self.listen("chat", "--event change.applied,change.rejected")
+        for key in ("cart", "banner"):
+            node.run(f"change submit --id {key} --request-approval --reason Go --principal human:ann -- flag on {key}")
+        node.run("change approve cart --principal human:ben")
+        node.run("change reject banner --comment 'Not on a Friday' --principal human:ben")
+
+        approved, rejected = self.heard("chat", 2)
+        self.assertIn("requested by ann", approved["summary"])
+        self.assertIn("Not on a Friday", rejected["summary"])
+
+    def import_with_shared_rule(self, country):
+        targeting = {"if": [{"$ref": "eu"}, "on", "off"]}
+        variants = {"on": True, "off": False}
+        flag = {"state": "ENABLED", "variants": variants, "defaultVariant": "off", "targeting": targeting}
+        document = {"$evaluators": {"eu": {"==": [{"var": "country"}, country]}}, "flags": {"vat": flag}}
+        self.node.run(f"flag import {self.file('flags.json', document)}")
+
+    def test_an_imported_shared_rule_is_told_to_the_flags_that_use_it(self):
+        self.import_with_shared_rule("DE")
+        self.listen("chat", "--flag vat")
+        self.import_with_shared_rule("FR")
+
+        self.assertIn("shared rules", self.heard("chat", 1)[0]["summary"])
+        self.assertEqual([record["action"] for record in self.records("vat")], ["environment.set", "flag.import"])
+
+    def test_a_shared_rules_event_has_the_reason(self):
+        self.import_with_shared_rule("DE")
+        self.listen("chat", "--event change.flag")
+        rule = self.file("rule.json", {"==": [{"var": "country"}, "FR"]})
+        self.node.run(f"change submit --reason 'New tax law' -- environment set production --evaluator eu={rule}")
+
+        self.assertIn("Reason: New tax law", self.heard("chat", 1)[0]["summary"])
+        self.assertIn("New tax law", " ".join(record["detail"] for record in self.records("vat")))
+
+    def test_a_change_of_guardrails_is_told(self):
+        self.node.run("metric set orders --event order")
+        self.listen("chat", "--flag cart")
+        self.node.run("guardrail set cart --metric orders")
+        self.node.run("guardrail remove cart")
+        self.node.run("trip cart --reason slow")
+
+        wait_for("the trip", lambda: "flag.trip" in dict(self.kinds("chat", 1)))
+        added, removed = [event["summary"] for event in self.heard("chat", 1) if event["type"] == "change.flag"]
+        self.assertRegex(added, r"guardrail\.set.*now orders")
+        self.assertRegex(removed, r"guardrail\.remove.*was orders")
+
+    def test_an_edit_of_a_guardrails_metric_is_told(self):
+        self.node.run("metric set orders --event order")
+        self.node.run("guardrail set cart --metric orders")
+        self.listen("chat", "--flag cart --event change.flag")
+        self.node.run("metric set orders --update --event purchase")
+
+        self.assertIn("edited the metric orders", self.heard("chat", 1)[0]["summary"])
+
+    def start_campaign(self):
+        node = self.node
+        node.run("metric set orders --event order")
+        node.run("flag set label --type string --variant a=Buy --variant b=Go --default a --safe a")
+        node.run("campaign create label --metric orders --idea n=Now --no-generation")
+        wait_for("a round", lambda: "campaign.start_round" in [record["action"] for record in self.records("label")])
+
+    def test_a_change_of_autonomy_hides_no_other_change(self):
+        self.start_campaign()
+        self.listen("versions", "--event change.flag")
+        self.node.run("campaign stop label")
+
+        self.assertIn("(stop, version", self.heard("versions", 1)[0]["summary"])
+
+    def test_an_edit_that_ends_a_rollout_is_told_too(self):
+        self.node.run("rollout start cart --by-time --stages 50:1h,100")
+        self.listen("chat", "--event rollout.cancelled,change.flag")
+        self.node.run("flag archive cart")
+
+        self.assertEqual(self.kinds("chat", 2), [("rollout.cancelled", "cart"), ("change.flag", "cart")])
+        self.assertIn("(archive, version", self.heard("chat", 2)[1]["summary"])
+
+    def test_a_campaigns_event_names_the_person(self):
+        self.start_campaign()
+        self.listen("chat", "--event campaign.stop")
+        self.node.run("campaign stop label --principal human:ben")
+
+        self.assertIn("(by ben)", self.heard("chat", 1)[0]["summary"])
+
     def test_a_cluster_at_level_9_stores_nothing_new(self):
         variables = {"FEATUREOPS_FEATURE_LEVEL_MAX": "9"}
         self.node = node = Node(self.enterContext(ExitStack()), "--data", "old", variables=variables).start()

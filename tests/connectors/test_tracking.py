@@ -20,7 +20,7 @@ from connectors.servers import (
     start_node,
     wait_healthy,
 )
-from harness import Node
+from harness import Node, free_port
 
 USERS = 1_000
 
@@ -118,6 +118,43 @@ class Tracking(unittest.TestCase):
             return guard()["state"]
 
         eventually(harm, "rolled_back")
+
+    def assert_held(self, node: Node, cause: str) -> None:
+        """The events that still arrive show no harm."""
+
+        def names_the_cause() -> bool:
+            report(node, outcomes=[{"metric": "errors", "unit": str(user), "value": 0} for user in range(200)])
+            return cause in node.run("rollout status menu")
+
+        eventually(names_the_cause)
+
+    def start_rollout(self, node: Node, options: str = "") -> None:
+        node.run("telemetry configure --period 1s")
+        node.run("metric set errors --kind proportion --direction lower")
+        node.run("flag create menu")
+        node.run(f"rollout start menu --guardrail errors:missing=ignore --no-default-guardrails {options}")
+
+    def test_a_rollout_is_held_while_kafka_cannot_be_read(self) -> None:
+        node = self.start({"kafka.brokers": f"127.0.0.1:{free_port()}", "kafka.topics": "events"})
+        self.start_rollout(node)
+        self.assert_held(node, "events wait in Kafka")
+
+    def test_an_experiment_waits_while_kafka_cannot_be_read_and_is_configured(self) -> None:
+        node = self.start({"kafka.brokers": f"127.0.0.1:{free_port()}", "kafka.topics": "events"})
+        start_experiment(node)
+        eventually(lambda: "kafka_backlog" in [finding["id"] for finding in status(node).get("hygiene", [])])
+        self.assertIn("the result does not yet include all events from Kafka", status(node)["blocked"])
+
+        node.stop()
+        del node.settings["kafka.brokers"], node.settings["kafka.topics"]
+        node.start()
+        eventually(lambda: "kafka_backlog" not in [finding["id"] for finding in status(node).get("hygiene", [])])
+        self.assertNotIn("the result does not yet include all events from Kafka", status(node).get("blocked", []))
+
+    def test_a_rollout_is_held_while_its_audience_cannot_be_looked_up(self) -> None:
+        node = start_node(self.sandbox, {"redis.url": f"redis://127.0.0.1:{free_port()}", "redis.attributes": "plan"})
+        self.start_rollout(node, "--for 'plan = \"pro\"'")
+        self.assert_held(node, "lookups in Redis fail")
 
     def test_an_in_process_evaluation_is_judged_without_redis(self) -> None:
         node = self.start({"context_values": "zone=eu"})

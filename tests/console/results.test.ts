@@ -42,6 +42,18 @@ test("a result can be downloaded, and keeps its conclusion", async () => {
   await tab.check();
 });
 
+test("an early result does not claim that all groups respond alike", async () => {
+  await tab.go("experiments/gift-wrap-test");
+  await tab.see("An early result does not say whether groups of users respond differently.");
+});
+
+test("exposures are not offered as a metric", async () => {
+  await node.setFlag("untested", { type: "VALUE_TYPE_STRING", variants: { a: "A", b: "B" }, defaultVariant: "a", safeVariant: "a" });
+  await tab.go("new/experiments?flag=untested");
+  await tab.see("Metric to improve");
+  assert.doesNotMatch(await tab.page.innerHTML("main"), /\(exposure\)/);
+});
+
 test("a breakdown can be limited to dates", async () => {
   await tab.go("experiments/reviews-test/explore?by=&from=2020-01-01&skip=2020-01-05");
   await tab.see("This question was chosen after the start");

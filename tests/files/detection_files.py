@@ -6,6 +6,7 @@ import random
 import tempfile
 import unittest
 from collections.abc import Sequence
+from datetime import date, timedelta
 from pathlib import Path
 from typing import Any
 from xml.etree import ElementTree
@@ -60,6 +61,29 @@ class DetectionFiles(unittest.TestCase):
         self.write("a.csv", REPLAY_HEADER, [*rows, *rows, *broken])
         self.assertEqual(self.result(command), result)
 
+    def test_replay_measures_its_window_in_minutes(self) -> None:
+        arms = (("off", 0), ("on", 6))
+        command = "guardrail replay a.csv --control off --min-count 200"
+        for step, is_judged in ((1, True), (10, False)):
+            rows = [(step * at, arm, "errors", 20, errors, errors) for at in range(60) for arm, errors in arms]
+            self.write("a.csv", REPLAY_HEADER, rows)
+            output = self.call(command)
+            self.assertIn(f"Replayed {60 * step} minutes", output)
+            self.assertEqual("rollback" in output, is_judged, output)
+
+    def test_replay_adds_up_the_rows_of_several_hosts(self) -> None:
+        command = "guardrail replay a.csv --control off"
+        arms = (("off", 3), ("on", 90))
+        whole = [(at, arm, "errors", 600, errors + 3, errors + 3) for at in range(20) for arm, errors in arms]
+        self.write("a.csv", REPLAY_HEADER, whole)
+        expected = self.call(command)
+        self.assertIn("rollback", expected)
+
+        first = [(at, arm, "errors", 300, errors, errors, "a") for at in range(20) for arm, errors in arms]
+        second = [(at, arm, "errors", 300, 3, 3, "b") for at in range(20) for arm, _ in arms]
+        self.write("a.csv", f"{REPLAY_HEADER},host", [*first, *second])
+        self.assertEqual(self.call(command), expected)
+
     def test_detect_scores_every_row_without_looking_ahead(self) -> None:
         values: list[object] = [self.random.gauss(50, 1) for _ in range(900)]
         values[300], values[700] = "", 90
@@ -90,6 +114,9 @@ class DetectionFiles(unittest.TestCase):
         }
         (self.folder / "a.json").write_text(json.dumps({"data": {"resultType": "matrix", "result": [series]}}))
         self.assertEqual(flagged("a.json")[0], 150)
+        partial = {"data": {"resultType": "matrix", "result": [series]}, "warnings": ["store eu-1 is down"]}
+        (self.folder / "a.json").write_text(json.dumps(partial))
+        self.assertIn("incomplete (store eu-1 is down)", Client(cwd=self.folder).attempt("detect a.json").stderr)
         self.write("a.csv", "time,p95", [(1, "3 ms"), (2, "4 MiB")])
         self.assertIn("mixes units", self.call("detect a.csv", 2))
 
@@ -110,6 +137,17 @@ class DetectionFiles(unittest.TestCase):
             result = self.result(f"impact causal a.csv --at 2026-03-24 --controls france --method {method}")
             self.assertTrue(3.5 < result["lower"] < result["effect"] < result["upper"] < 6.5, result)
         self.assertIn("covers 2026-03-01 to 2026-03-31", self.call("impact causal a.csv --at 2027-01-01", 2))
+
+    def test_causal_finds_no_effect_in_missing_days(self) -> None:
+        days = [date(2026, 1, 5) + timedelta(day) for day in range(84)]
+        rows = [(day, self.random.gauss(600 if day.weekday() > 4 else 1000, 10)) for day in days]
+        lacks_rows = [*rows[:20], *rows[21:79], *rows[80:]]
+        lags = [*rows[:81], *((day, "") for day in days[81:])]
+        for table in (lacks_rows, lags):
+            self.write("a.csv", "date,orders", table)
+            result = self.result("impact causal a.csv --at 2026-03-23")
+            self.assertTrue(-45 < result["lower"] and result["upper"] < 45, result["effect"])
+            self.assertEqual(len(result["counterfactual"]), len(table))
 
     def test_rca_reads_both_header_and_graph_forms(self) -> None:
         self.write("edges.csv", "caller,callee", [("web", "db")])
@@ -135,6 +173,14 @@ class DetectionFiles(unittest.TestCase):
         command = "localize a.csv --actual orders --expected forecast --dimensions platform,region"
         self.assertEqual([segment["where"] for segment in self.result(command)["segments"]], [{"region": "NA"}])
         self.assertIn("did you mean 'region'", self.call(command + "s", 2))
+
+        outage = [(platform, region, "" if platform == "ios" else 1000, 1000) for platform, region, *_ in rows]
+        self.write("a.csv", "platform,region,orders,forecast", outage)
+        self.assertEqual([segment["where"] for segment in self.result(command)["segments"]], [{"platform": "ios"}])
+
+        launch = [(platform, region, 1000, "" if platform == "ios" else 1000) for platform, region, *_ in rows]
+        self.write("a.csv", "platform,region,orders,forecast", launch)
+        self.assertEqual([segment["where"] for segment in self.result(command)["segments"]], [{"platform": "ios"}])
 
 
 if __name__ == "__main__":

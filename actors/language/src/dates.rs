@@ -77,7 +77,16 @@ pub fn calendar_day(tokens: &[Token], now: i64, is_past: bool) -> Option<i64> {
 
     let on = |year: i16, month: i8| midnight(Date::new(year, month, day).ok()?);
     let Some(month) = index(tokens, "month", MONTHS).map(|month| month as i8 + 1) else {
-        let base = if is_past || day >= today.day() {
+        if is_past {
+            // February has no 30th, so that day may be two months back.
+            let earlier = |date: &Date| date.first_of_month().yesterday().ok();
+            return std::iter::successors(Some(today), earlier)
+                .take(3)
+                .filter_map(|date| on(date.year(), date.month()))
+                .find(|day| *day <= now);
+        }
+
+        let base = if day >= today.day() {
             today
         } else {
             date_of(next_month(now)?)?
@@ -99,7 +108,20 @@ pub fn calendar_day(tokens: &[Token], now: i64, is_past: bool) -> Option<i64> {
     }
 }
 
-pub fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
+pub fn says_night(words: &[Token]) -> bool {
+    ["tonight", "night", "overnight"]
+        .iter()
+        .any(|word| words.has_word(word))
+}
+
+fn says_late(words: &[Token]) -> bool {
+    says_night(words) || words.has_word("evening") || words.has_word("afternoon")
+}
+
+/// The seconds from the start of the day that `words` name. The small hours of its night lie beyond its end.
+pub fn time_of_day(clock: &[Token], words: &[Token]) -> Option<i64> {
+    let is_night = says_night(words);
+    let is_late = says_late(words);
     let first = clock.first()?;
     let (hour, minute): (i64, i64) = match first.word.as_str() {
         "noon" | "midday" => return Some(12 * HOUR),
@@ -110,6 +132,9 @@ pub fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
         },
     };
     let hour = match hour {
+        // Also with "pm", which a rewrite adds to "tonight at 12".
+        0..=3 | 12 if is_night => hour % 12 + 24,
+        4..=7 if is_night && first.word.starts_with('0') && !clock.has_word("pm") => hour + 24,
         1..=12 if clock.has_word("am") => hour % 12 + if is_late { 24 } else { 0 },
         1..=12 if clock.has_word("pm") || is_late => hour % 12 + 12,
         // "5:30" may be in the afternoon; "05:30" is not.
@@ -122,16 +147,40 @@ pub fn time_of_day(clock: &[Token], is_late: bool) -> Option<i64> {
 
 /// A day without a time means 09:00. Returns `None` for an impossible, vague or unclear time.
 pub fn future(found: &[Token], now: i64) -> Option<i64> {
-    instant(found, now)?.ok()
+    instant(found, now, Edge::Start)?.ok()
+}
+
+/// Like [`future`], for the end of something that begins at `start`. It may be later on the same weekday, and "Sunday at
+/// midnight" includes Sunday.
+pub fn end(found: &[Token], start: i64) -> Option<i64> {
+    instant(found, start, Edge::End)?.ok()
+}
+
+/// Moves `coming`, the next time that `clock` shows, to the day of `earlier` if it lies on a day before. Returns `None` if it
+/// would then precede `earlier`, because the following day may be meant.
+pub fn on_day_of(earlier: i64, clock: &[Token], coming: i64) -> Option<i64> {
+    let zone = zone_of(clock);
+    let day = |time| local_seconds(&zone, time).map(|local| local.div_euclid(DAY));
+    if day(coming)? >= day(earlier)? {
+        return Some(coming);
+    }
+    future(clock, earlier - 1).filter(|time| day(*time) == day(earlier))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Edge {
+    Start,
+    End,
 }
 
 /// A question about the first time in a sentence that a change of the clocks skips or repeats.
 pub fn unclear(tokens: &[Token], now: i64) -> Option<String> {
     let mut tokens = tokens.to_vec();
-    std::iter::from_fn(|| take(&mut tokens, "moment")).find_map(|time| instant(&time, now)?.err())
+    std::iter::from_fn(|| take(&mut tokens, "moment"))
+        .find_map(|time| instant(&time, now, Edge::Start)?.err())
 }
 
-fn instant(found: &[Token], now: i64) -> Option<Result<i64, String>> {
+fn instant(found: &[Token], now: i64, edge: Edge) -> Option<Result<i64, String>> {
     if let Some(instant) = found
         .iter()
         .find_map(|token| token.raw.parse::<Timestamp>().ok())
@@ -143,7 +192,7 @@ fn instant(found: &[Token], now: i64) -> Option<Result<i64, String>> {
     }
 
     let zone = zone_of(found);
-    let local = local_future(found, local_seconds(&zone, now)?)?;
+    let local = local_future(found, local_seconds(&zone, now)?, edge)?;
     let time = civil(local)?;
     let name = zone.iana_name().unwrap_or_default();
     let text = time.strftime("%H:%M on %Y-%m-%d");
@@ -158,14 +207,12 @@ fn instant(found: &[Token], now: i64) -> Option<Result<i64, String>> {
     })
 }
 
-fn local_future(found: &[Token], now: i64) -> Option<i64> {
+fn local_future(found: &[Token], now: i64, edge: Edge) -> Option<i64> {
     let mut tokens = found.to_vec();
-    let is_late = ["tonight", "night", "evening", "afternoon"]
-        .iter()
-        .any(|word| found.has_word(word));
     let time = match take(&mut tokens, "clock") {
-        Some(clock) => time_of_day(&clock, is_late)?,
-        None if is_late => return None,
+        Some(clock) if edge == Edge::End && clock.has_word("midnight") => DAY,
+        Some(clock) => time_of_day(&clock, found)?,
+        None if says_late(found) => return None,
         None => 9 * HOUR,
     };
 
@@ -176,6 +223,10 @@ fn local_future(found: &[Token], now: i64) -> Option<i64> {
             .filter(|day| weekday.is_none_or(|weekday| monday(*day) + weekday * DAY == *day))?
     } else if let Some(weekday) = weekday {
         let day = monday(now) + weekday * DAY;
+        let may_be_today = edge == Edge::End && found.has("clock") && !tokens.has_word("next");
+        if may_be_today && day == today && day + time > now {
+            return Some(day + time);
+        }
         if day == today && tokens.has_word("this") {
             return None;
         }
@@ -197,6 +248,9 @@ fn local_future(found: &[Token], now: i64) -> Option<i64> {
         } else {
             next_month(now)?
         }
+    } else if today - DAY + time > now {
+        // In the small hours, "tonight" is the night that began yesterday.
+        today - DAY
     } else if today + time > now || tokens.has_word("today") {
         today
     } else {

@@ -516,7 +516,10 @@ impl Parser {
             );
 
             if keys.len() > 1 {
-                keys.truncate(MAX_EXPERIMENTS);
+                if keys.len() > MAX_EXPERIMENTS {
+                    let left_out = keys.split_off(MAX_EXPERIMENTS).len();
+                    keys.push(format!("and {left_out} more"));
+                }
                 return Err(format!(
                     "Which experiment do you mean: {}?",
                     keys.join(", ")
@@ -524,13 +527,16 @@ impl Parser {
             }
         }
 
+        let mut left_out = 0;
         if keys.is_empty() && about.has_user() && about.has("task_plural_tests") {
             let running = names
                 .experiments
                 .iter()
                 .filter(|(_, experiment)| experiment.is_running);
 
-            keys.extend(running.map(|(key, _)| key.clone()).take(MAX_EXPERIMENTS));
+            keys.extend(running.map(|(key, _)| key.clone()));
+            left_out = keys.len().saturating_sub(MAX_EXPERIMENTS);
+            keys.truncate(MAX_EXPERIMENTS);
         }
 
         let by = about.tokens.locate("ask_breakdown", 0).and_then(|range| {
@@ -592,7 +598,14 @@ impl Parser {
             step
         };
 
-        Ok(Some(keys.iter().map(step).collect::<Vec<_>>()).filter(|steps| !steps.is_empty()))
+        let mut steps: Vec<Step> = keys.iter().map(step).collect();
+        if let Some(first) = steps.first_mut().filter(|_| left_out > 0) {
+            let ending = if left_out == 1 { "" } else { "s" };
+            first.intent.notes.push(format!(
+                "This leaves out {left_out} more running experiment{ending}. Ask about one by its name."
+            ));
+        }
+        Ok(Some(steps).filter(|steps| !steps.is_empty()))
     }
 
     fn about_flags(about: &Subjects, is_dated: bool) -> Option<Step> {

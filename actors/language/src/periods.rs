@@ -154,13 +154,23 @@ fn within_day(found: &[Token], now: i64, tense: Tense) -> Option<Local> {
     let clock = take(&mut tokens, "clock");
     let day = day(&tokens, now, tense)?;
     let has = |word| tokens.has_word(word);
-    let is_night = has("night") || has("overnight") || has("tonight");
+    let is_night = dates::says_night(&tokens);
     if let Some(clock) = clock {
-        let is_late = is_night || has("evening") || has("afternoon");
-        let time = day + dates::time_of_day(&clock, is_late)?;
+        let is_end = found.first().is_some_and(|lead| {
+            lead.word == "before" || lead.is("period_until") || lead.is("period_joint")
+        });
+        let time = if is_end && clock.has_word("midnight") {
+            day + DAY
+        } else {
+            day + dates::time_of_day(&clock, &tokens)?
+        };
         let is_undated = !tokens.has("period_bound");
-        let is_ahead = is_undated && tense == Tense::Past && time > now;
-        let time = time - i64::from(is_ahead) * DAY;
+        let time = match tense {
+            Tense::Past if is_undated && time > now => time - DAY,
+            // "After 5pm" still has a part to come when it is later than that.
+            Tense::Future if is_undated && time <= now && !has("after") => time + DAY,
+            _ => time,
+        };
         return Some((time, time));
     }
 
@@ -245,15 +255,42 @@ fn between(tokens: &[Token], now: i64, tense: Tense) -> Option<Period> {
         Vec::from_iter(side.iter().cloned().chain(added))
     };
 
-    let (_, end) = bounds(&completed(second, first), now, tense)?;
-    let first = completed(first, second);
-    let (mut start, _) = bounds(&first, now, tense)?;
+    let (_, mut end) = bounds(&completed(second, first), now, tense)?;
+    let whole_first = completed(first, second);
+    let (mut start, _) = bounds(&whole_first, now, tense)?;
 
-    // On a Wednesday, "from Monday to Friday" is last week's.
     if start >= end {
-        (start, _) = bounds(&first, end - 1, Tense::Past)?;
+        match end_after(first, second, start, now) {
+            Some(later) => end = later,
+            // On a Wednesday, "from Monday to Friday" is last week's.
+            None => (start, _) = bounds(&whole_first, end - 1, Tense::Past)?,
+        }
     }
     (start < end).then_some((Some(start), Some(end)))
+}
+
+/// The end of a range that keeps its start: "28 December to 10 January" in early January, "Monday to Friday" on a Friday, or
+/// "yesterday from 11pm to 1am". `None` if the words tie the end to another time.
+fn end_after(first: &[Token], second: &[Token], start: i64, now: i64) -> Option<i64> {
+    let zone = first.iter().find(|token| token.zone().is_some()).cloned();
+    let words = Vec::from_iter(second.iter().cloned().chain(zone));
+    let (from, end) = bounds(&words, start, Tense::Future)?;
+
+    let fits = if shift(second).is_some() {
+        false
+    } else if second.has("calendar_date") || second.has("month") {
+        start <= now
+    } else if second.has("weekday") {
+        let zone = dates::zone_of(&words);
+        let week = |time| dates::local_seconds(&zone, time).map(monday);
+        from <= now || (start > now && week(start) == week(now))
+    } else {
+        (first.has("past_day") || start <= now)
+            && second.has("clock")
+            && !second.has("past_day")
+            && !second.has("day")
+    };
+    (fits && start < end).then_some(end)
 }
 
 /// Returns `None` for an impossible date. A past period that is not over has no end.
@@ -340,6 +377,10 @@ mod tests {
             last March: 25-03-01..25-04-01
             in March 2025: 25-03-01..25-04-01
             after January: 26-02-01..
+            on the 4th: 26-03-04..26-03-05
+            since the 11th: 26-03-11..
+            since the 25th: 26-02-25..
+            since the 30th: 26-01-30..
             Q3: 25-07-01..25-10-01
             in Q1 2024: 24-01-01..24-04-01
             in 2025: 25-01-01..26-01-01
@@ -347,6 +388,15 @@ mod tests {
             since 3pm: 26-03-10 15..
             between January and February: 26-01-01..26-03-01
             from Monday to Friday: 26-03-02..26-03-07
+            from Monday to Wednesday: 26-03-09..26-03-12
+            between March 2 and March 20: 26-03-02..26-03-21
+            between the 25th and the 3rd: 26-02-25..26-03-04
+            between the 1st and the 15th: 26-03-01..26-03-16
+            between January and June: 26-01-01..26-07-01
+            yesterday from 11pm to 1am: 26-03-10 23..26-03-11 01
+            between 11pm and 1am: 26-03-10 23..26-03-11 01
+            between 10am and 3pm: 26-03-11 10..26-03-11 15
+            between 10am and midnight: 26-03-11 10..26-03-12
             yesterday between 9am and 11am UTC-5: 26-03-10 14..26-03-10 16",
         );
     }
@@ -367,6 +417,17 @@ mod tests {
             next month: 26-04-01..26-05-01
             in the next 3 days: ..26-03-14 12
             by Friday: ..26-03-14
+            between Friday and Wednesday: 26-03-13..26-03-19
+            between Monday and Friday: 26-03-09..26-03-14
+            between the 1st and the 15th: 26-03-01..26-03-16
+            before 9am: ..26-03-12 09
+            before 5pm: ..26-03-11 17
+            before midnight: ..26-03-12
+            by Friday at midnight: ..26-03-14
+            between Friday at 9am and Friday at midnight: 26-03-13 09..26-03-14
+            after 9am: 26-03-11 09..
+            between 6am and 9am: 26-03-12 06..26-03-12 09
+            between 9am and 5pm: 26-03-11 09..26-03-11 17
             before the end of the month: ..26-04-01
             in February: 27-02-01..27-03-01
             in Q3: 26-07-01..26-10-01",

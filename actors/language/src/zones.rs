@@ -107,6 +107,58 @@ mod tests {
     }
 
     #[test]
+    fn an_end_is_the_first_time_after_the_start_that_fits() {
+        for (end, hours) in [
+            ("Friday at 5pm", 8),
+            ("Friday at 8am", 167),
+            ("Friday", 168),
+            ("midnight", 15),
+            ("midnight Friday", 15),
+            ("Sunday at midnight", 63),
+        ] {
+            assert_eq!(
+                read(&format!("on Friday at 9am until {end}")),
+                format!("03-13 09:00 for {hours}"),
+                "{end}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_second_time_without_a_day_is_on_the_day_of_the_first() {
+        let parser = crate::tests::parser();
+        for (start, end, expected) in [
+            ("on Friday at 9am", "at 5pm", Some("03-13 17:00")),
+            ("on Friday at 9am PT", "at 5pm", Some("03-14 00:00")),
+            ("on Friday at 9am", "on Monday at 5pm", Some("03-16 17:00")),
+            ("today at 10pm", "at 2am", Some("03-12 02:00")),
+            ("on Friday at 10pm", "at 2am", None),
+        ] {
+            let text = format!("turn on dark-mode {start} and turn it off {end}");
+            let request = parser.read(&text, &Names::default()).ok();
+            let found = request
+                .and_then(|request| crate::dates::civil(request.steps.get(1)?.intent.start?))
+                .map(|time| time.strftime("%m-%d %R").to_string());
+            assert_eq!(found.as_deref(), expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_small_hours_of_a_night_are_on_the_next_day() {
+        for (time, expected) in [
+            ("tonight at 11", "03-11 23:00"),
+            ("tonight at 12", "03-12 00:00"),
+            ("tonight at 12:30", "03-12 00:30"),
+            ("tonight at 1", "03-12 01:00"),
+            ("tonight at 02:00", "03-12 02:00"),
+            ("on Friday night at 01:00", "03-14 01:00"),
+            ("on Friday afternoon at 2:00", "03-13 14:00"),
+        ] {
+            assert_eq!(read(time), expected, "{time}");
+        }
+    }
+
+    #[test]
     fn a_time_is_read_in_its_zone() {
         for (time, expected) in [
             ("tomorrow at 9am Eastern", "03-12 13:00"),

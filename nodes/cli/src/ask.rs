@@ -34,6 +34,9 @@ pub struct AskArgs {
     /// Let --yes also apply a plan that came from a language model. If you have just read its plan for the same text, that plan is applied.
     #[arg(long, requires = "yes")]
     trust_model: bool,
+    /// With --trust-model, refuse a model's plan unless it is the one that you read.
+    #[arg(long, requires = "trust_model", conflicts_with = "chat")]
+    as_read: bool,
     /// Use only the built-in parser.
     #[arg(long)]
     no_model: bool,
@@ -108,7 +111,12 @@ async fn turn(
     let mut pending = String::new();
     let outcome = match &response.plan {
         Some(plan) if !args.plan_only => {
-            let is_confirmed = args.yes && (args.trust_model || response.source != "model");
+            let is_by_model = response.source == "model";
+            if is_by_model && args.trust_model && !args.chat && !response.reused {
+                confirm_new_plan(args)?;
+            }
+
+            let is_confirmed = args.yes && (args.trust_model || !is_by_model);
             apply(session, plan, is_confirmed, args.yes)
                 .await
                 .map(|done| {
@@ -153,6 +161,25 @@ async fn turn(
     })?;
 
     outcome.map(drop)
+}
+
+/// Whoever has read a plan expects that one, and cannot know that its node has restarted since.
+fn confirm_new_plan(args: &AskArgs) -> Result<(), Failure> {
+    if args.as_read {
+        let message =
+            "no running node has a plan that you read for this request; nothing was changed";
+        return Err(Failure::refused(message).note("read the plan again with --plan-only"));
+    }
+
+    progress(
+        "warning: the language model has just written this plan, because no running node has one that you read for this request",
+    );
+    if agrees_or_is_absent("Apply this plan?") {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        "the plan was not confirmed; nothing was changed",
+    ))
 }
 
 async fn apply(

@@ -14,7 +14,6 @@ use featureops_terminal::recording::Recording;
 use featureops_terminal::session::{Session, WriteArgs, principal_text, rehearsed};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, word_of};
-use featureops_text::results::fallback;
 use featureops_text::words;
 
 use crate::listing::{MAX_LISTED, note_older_changes, read_pages};
@@ -244,7 +243,7 @@ async fn warn_of_shipping(session: &Session, change: &ChangeRequest) {
         })) = &step.request
             && let Ok(status) = calls::experiment_status(session, name).await
         {
-            results::warn_of_shipping(&fallback::of_status(&status), variant);
+            results::warn_of_shipping(&status, variant);
         }
     }
 }
@@ -302,6 +301,11 @@ pub async fn send(
         );
     }
 
+    let has_end = |step: &v1::AskStep| match &step.request {
+        Some(Operation::EditFlag(edit)) => edit.end_time.is_some(),
+        _ => false,
+    };
+    let is_timed = change.apply_time.is_some() || change.operations.iter().any(has_end);
     let request = v1::SubmitChangeRequest {
         etag: std::mem::take(&mut change.etag),
         change: Some(change),
@@ -311,6 +315,10 @@ pub async fn send(
     };
 
     let mut change = session.client.write(&request_id, request, unary).await?;
+    if is_timed {
+        // The change is stored, so a failure to read the clock must not fail the command.
+        let _ = crate::clock::warn_if_behind(session).await;
+    }
 
     // The state machine does not know the memory, so only the review names a past loser.
     let reviewed = change.review.iter().flat_map(|review| &review.consequences);

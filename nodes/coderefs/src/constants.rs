@@ -7,8 +7,8 @@ use crate::effects::is_pure;
 use crate::names::Role;
 use crate::repository::{Source, is_test};
 use crate::sdk;
-use crate::spelling::{is_one_of, subwords};
-use crate::syntax::{CLASSES, Language, Node, Tree, contains_any, listed, words};
+use crate::spelling::{is_one_of, normalized, subwords};
+use crate::syntax::{CLASSES, Language, Node, Tree, contains_any, has_word, listed, words};
 
 const MAX_ALIASES: usize = 8;
 /// Members and methods that turn an enum value or a string into its string.
@@ -32,6 +32,24 @@ fn without_extension(path: &str) -> &str {
     path.rsplit_once('.')
         .filter(|(_, end)| listed("js jsx mjs cjs ts tsx mts cts vue py go java cs rs", end))
         .map_or(path, |(stem, _)| stem)
+}
+
+/// How well a relative Python module, written in the file `from`, fits a file without its extension.
+fn python_fit(file: &str, module: &str, from: &str) -> usize {
+    let name = module.trim_start_matches('.');
+    let mut target: Vec<_> = from.split('/').collect();
+    let Some(depth) = target.len().checked_sub(module.len() - name.len()) else {
+        return 0;
+    };
+    target.truncate(depth);
+    target.extend(words(name));
+
+    let parts: Vec<_> = file.split('/').collect();
+    match parts.strip_prefix(target.as_slice()) {
+        Some([] | ["__init__"]) => 2,
+        Some(_) => 1,
+        None => 0,
+    }
 }
 
 impl Origin {
@@ -96,6 +114,10 @@ impl Origin {
                 );
         }
 
+        if from.language == Language::Python && module.starts_with('.') {
+            return python_fit(file, module, &from.path);
+        }
+
         let module = without_extension(module);
         let Some(last) = words(module)
             .next_back()
@@ -112,11 +134,28 @@ impl Origin {
                 .count()
         };
 
+        // An absolute module starts in one of the importer's folders. Only the build knows in which, so they rank the same.
+        let is_near = |count: usize| {
+            if !matches!(from.language, Language::Script | Language::Python) {
+                return folder(file) == folder(&from.path);
+            }
+            let path = if shared(file) == count {
+                file
+            } else {
+                folder(file)
+            };
+            let root = words(path).count() - count;
+            (from.language == Language::Python || count == words(module).count())
+                && words(path)
+                    .take(root)
+                    .eq(words(folder(&from.path)).take(root))
+        };
+
         match shared(file).max(shared(folder(file))) {
             0 => usize::from(
                 words(file).any(|part| part == last) || self.owner.as_deref() == Some(last),
             ),
-            count => 2 * count + usize::from(folder(file) == folder(&from.path)),
+            count => 2 * count + usize::from(is_near(count)),
         }
     }
 
@@ -136,6 +175,12 @@ impl Origin {
                 }
             },
             None if tree.language == Language::Go => same_folder,
+            // A name that is inherited, or imported with `*`, is no likelier to come from a neighbor.
+            None if qualifier.is_none()
+                && matches!(tree.language, Language::Java | Language::Python) =>
+            {
+                1 + same_file
+            }
             None => 1 + same_folder + same_file,
         };
 
@@ -310,6 +355,43 @@ fn accessor(value: Node<'_>) -> Option<(String, sdk::Method)> {
     ))
 }
 
+/// Whether a framework may replace a field's initial value, as with Angular's `@Input` or Spring's `@Value`.
+fn is_injected(name: Node<'_>) -> bool {
+    let field = name.declarator().or_parent("field_declaration");
+    let has_setters = |class: Node<'_>| {
+        class.decorators().any(|mark| {
+            words(mark.text()).any(|word| listed("Setter Data ConfigurationProperties", word))
+        })
+    };
+
+    let copies_options = |class: Node<'_>| class.text().contains("Object.assign(this");
+
+    field.is("field_declaration field_definition public_field_definition")
+        && !field.has_modifier("final const")
+        && (field.decorators().next().is_some()
+            || !field.has_modifier("static")
+                && field
+                    .enclosing(CLASSES)
+                    .is_some_and(|class| has_setters(class) || copies_options(class)))
+}
+
+/// Whether a name declares a member without a fixed value: a getter, or a constructor's parameter that is a field too.
+fn is_computed_member(name: Node<'_>) -> bool {
+    name.parent()
+        .is_some_and(|holder| match (holder.kind(), name.slot()) {
+            ("method_definition", "name") => {
+                holder.token("get").is_some() && holder.parent_in("class_body").is_some()
+            }
+            ("function_definition", "name") => holder
+                .decorators()
+                .any(|mark| mark.text().ends_with("property")),
+            ("required_parameter" | "optional_parameter", "pattern") => {
+                holder.token("accessibility_modifier readonly").is_some()
+            }
+            _ => false,
+        })
+}
+
 struct Constant {
     origin: Origin,
     /// `None` unless it is a fixed string.
@@ -319,10 +401,28 @@ struct Constant {
     accessor: Option<(String, sdk::Method)>,
 }
 
+/// Whether a script's import names a package, and no path.
+fn is_package(module: &str) -> bool {
+    module
+        .trim_start_matches('@')
+        .starts_with(char::is_alphanumeric)
+}
+
+impl Constant {
+    /// Whether a script's import may mean this constant. A package outside the scan can use its name for another key.
+    fn may_come_from(&self, module: &str, name: &str) -> bool {
+        let spells = |key: &String| normalized(name).contains(&normalized(key));
+
+        !is_package(module)
+            || words(module).any(|word| has_word(&self.origin.path, word))
+            || self.value.as_ref().is_some_and(spells)
+    }
+}
+
 #[derive(Default)]
 pub struct Constants {
     by_name: BTreeMap<String, Vec<Constant>>,
-    /// Members and Go package variables that are assigned somewhere.
+    /// Members, inherited fields and Go package variables that are assigned somewhere.
     assigned: BTreeSet<(Language, String)>,
     /// Files with a flag object whose key is a constant of another file.
     unresolved: BTreeSet<String>,
@@ -337,7 +437,9 @@ impl Constants {
             let name = node.string().unwrap_or(node.text());
             if let Some(value) = defined_value(node) {
                 let holder = node.declarator().or_parent("field_declaration");
-                let fixed = || node.role() != Role::Declaration || node.never_changes();
+                let fixed = || {
+                    (node.role() != Role::Declaration || node.never_changes()) && !is_injected(node)
+                };
                 let constant = Constant {
                     origin: Origin::of(node),
                     value: Self::default().resolve(value).filter(|_| fixed()),
@@ -354,6 +456,19 @@ impl Constants {
                     .entry(name.to_owned())
                     .or_default()
                     .push(constant);
+            } else if is_computed_member(node) {
+                // It may override a constant of a base class.
+                let member = Constant {
+                    origin: Origin::of(node),
+                    value: None,
+                    assignable: false,
+                    accessor: None,
+                };
+
+                self.by_name
+                    .entry(name.to_owned())
+                    .or_default()
+                    .push(member);
             }
         }
 
@@ -364,13 +479,21 @@ impl Constants {
             let Some(left) = assignment.field("left") else {
                 continue;
             };
+
+            // A bare name may be a variable of the Go package, an inherited field, or a field in C#'s `new Gate { Key = key }`.
+            let reaches_other_files = tree.language == Language::Go
+                || tree.language == Language::Java
+                    && assignment
+                        .parent_in("expression_statement initializer_expression")
+                        .is_some();
+
             for target in left.descendants().filter(|node| {
                 *node == left || node.parent_in("expression_list pattern_list").is_some()
             }) {
                 let name = match (target.member(), target.field("index subscript")) {
                     (Some((_, name)), _) => Some(name.text()),
                     (_, Some(index)) => index.string(),
-                    _ => (tree.language == Language::Go && target.declaration().is_none())
+                    _ => (reaches_other_files && target.declaration().is_none())
                         .then(|| target.text()),
                 };
 
@@ -455,17 +578,41 @@ impl Constants {
 
         if found.is_empty()
             && name.language() == Language::Script
-            && root
-                .declaration()
-                .is_some_and(|declaration| declaration.import().is_some())
+            && let Some((module, _)) = root.declaration().and_then(Node::import)
         {
             let owner = qualifier.map(original_name);
-            return best(all, |Constant { origin, .. }| {
+            let namesakes = best(all, |Constant { origin, .. }| {
                 usize::from(origin.language == Language::Script && origin.owner.as_deref() == owner)
             });
+
+            let written = name.string().unwrap_or_else(|| original_name(name));
+            if namesakes
+                .iter()
+                .any(|constant| constant.may_come_from(module, written))
+            {
+                return namesakes;
+            }
         }
 
         found
+    }
+
+    /// The package from which a script imports a key's constant, if the import leads to no scanned file.
+    pub fn unscanned_package<'t>(&self, key: Node<'t>) -> Option<&'t str> {
+        let key = key.unwrapped();
+        let (qualifier, name) = match key.member() {
+            Some((qualifier, name)) => (Some(qualifier), name),
+            None => (None, key),
+        };
+        if key.language() != Language::Script || !name.is_name() {
+            return None;
+        }
+
+        let root = key.descendants().find(|part| part.is_name())?;
+        let (module, _) = root.declaration()?.import()?;
+        let mut all = self.by_name.get(original_name(name)).into_iter().flatten();
+        let is_scanned = all.any(|constant| constant.origin.rank(qualifier, name) > 0);
+        (is_package(module) && !is_scanned).then_some(module)
     }
 
     fn lookup(&self, qualifier: Option<Node<'_>>, name: Node<'_>) -> Option<String> {
@@ -519,9 +666,12 @@ impl Constants {
                         .filter(|_| node.declaration().is_none_or(Node::never_changes));
                 };
 
+                let field = name.declarator().or_parent("field_declaration");
                 let changes = !name.never_changes()
+                    || is_injected(name)
                     || !name.is_local()
                         && name.language() != Language::Script
+                        && !field.has_modifier("final const")
                         && self.is_assigned(name);
 
                 name.initializer().filter(|_| !changes)?

@@ -4,13 +4,26 @@ use std::collections::BTreeSet;
 
 use crate::constants::{Constants, original_name};
 use crate::evaluations::Evaluation;
-use crate::repository::{Note, Source, is_test};
+use crate::mentions::is_comment;
+use crate::repository::{Note, Source, extension, is_test};
 use crate::scan::excerpt;
 use crate::sdk::FLAG_WORDS;
-use crate::syntax::{Node, STRINGS, contains_any, listed, words};
+use crate::spelling::normalized;
+use crate::syntax::{Grammar, Node, STRINGS, contains_any, listed, words};
 use crate::wrappers::{function_name, parameter_of};
 
 const MAX_LINE_BYTES: usize = 500;
+/// A string with fewer fixed letters and digits, such as `{count}s`, fits keys by chance.
+const MIN_FIXED_CHARS: usize = 3;
+const QUOTES: [char; 3] = ['"', '\'', '`'];
+const JOINERS: [char; 4] = ['.', ':', '-', '_'];
+/// Templates, and scripts with components.
+const MARKUP_EXTENSIONS: &str = "js jsx tsx vue html htm erb haml slim heex twig j2 jinja jinja2 hbs liquid ejs cshtml razor jsp";
+/// Parts of the names of the SDKs' methods, without underscores.
+const READS: &str = "enabled variation checkgate gettreatment booleanvalue stringvalue numbervalue integervalue \
+    floatvalue doublevalue objectvalue booleandetails stringdetails";
+/// Functions that call their first argument with each element of a list.
+const MAPPERS: &str = "map flatMap filter find some every forEach anyMatch allMatch noneMatch any all Select Where Any All";
 
 /// A string with `*` in place of its substitutions: `${a}`, `#{a}`, `{a}`, `$a` and `%s`.
 pub fn glob(template: &str) -> String {
@@ -102,6 +115,135 @@ pub fn matches(pattern: &str, key: &str) -> bool {
     .is_some()
 }
 
+/// Whether a string after this text goes to a call, a label or a component that is about flags.
+fn takes_key(head: &str) -> bool {
+    fn last_name(text: &str) -> &str {
+        text.rsplit([' ', '(']).next().unwrap_or_default()
+    }
+
+    let label = last_name(head.trim_end_matches(['(', ':', ' ', '{', '"']));
+    let callee = head
+        .rsplit_once('(')
+        .filter(|(_, arguments)| !arguments.contains(')'))
+        .map(|(before, _)| last_name(before));
+
+    let component = head
+        .rsplit_once('<')
+        .and_then(|(_, tag)| tag.split(' ').next());
+
+    let holder = if listed("name= :name=", label) {
+        component.or(callee)
+    } else {
+        callee
+    };
+    let mut names = [Some(label), holder].into_iter().flatten();
+    names.any(|name| contains_any(name, FLAG_WORDS) || contains_any(&name.replace('_', ""), READS))
+}
+
+/// The string that opens at an offset of a line and its glob, if it is a key with substitutions or a part of one.
+fn built_string<'l>(line: &'l str, at: usize, quote: &str) -> Option<(&'l str, String)> {
+    let before = line.get(..at)?.trim();
+    let (key, after) = line.get(at + quote.len()..)?.split_once(quote)?;
+
+    // Swift writes a substitution as `\(name)`.
+    let mut pattern = glob(&key.replace("\\(", "{").replace(')', "}"));
+
+    // Languages join strings with `+`, `.`, `..`, `~` or `<>`.
+    if key.starts_with(JOINERS) && before.ends_with(['+', '.', '~', '>']) {
+        pattern.insert(0, '*');
+    }
+    if key.ends_with(JOINERS) && after.trim_start().starts_with(['+', '.', '~', '<']) {
+        pattern.push('*');
+    }
+
+    let is_key = pattern.contains('*')
+        && pattern.contains(char::is_alphanumeric)
+        && pattern.chars().all(|character| {
+            character.is_alphanumeric() || character == '*' || JOINERS.contains(&character)
+        });
+
+    is_key.then_some((key, pattern))
+}
+
+/// As [`built_string`], if the string goes to something that is about flags.
+fn built_key<'l>(above: &str, line: &'l str, at: usize, quote: &str) -> Option<(&'l str, String)> {
+    let built = built_string(line, at, quote)?;
+    let before = line.get(..at)?.trim();
+    takes_key(&format!("{} {before}", above.trim())).then_some(built)
+}
+
+/// The lines of a file that build a string which can be the key, whatever they pass it to.
+pub fn fitting_strings(source: &Source, key: &str) -> Vec<Note> {
+    let mut notes = Vec::new();
+    for (line, number) in source.text.lines().zip(1..) {
+        if line.len() >= MAX_LINE_BYTES || is_comment(line) {
+            continue;
+        }
+        let fitting = line
+            .match_indices(QUOTES)
+            .filter_map(|(at, quote)| built_string(line, at, quote))
+            .find(|(_, pattern)| {
+                pattern.matches(char::is_alphanumeric).count() >= MIN_FIXED_CHARS
+                    && matches(pattern, key)
+            });
+
+        if let Some((text, _)) = fitting {
+            let message = format!(
+                "`{}` can be this key; if it goes to a function that reads flags, name that with --wrapper",
+                excerpt(text)
+            );
+            notes.push(Note::new(&source.path, number, message));
+        }
+    }
+    notes
+}
+
+/// A note if an evaluation's key is imported from a package that was not found, unless its name spells the key.
+pub fn outside_key(constants: &Constants, evaluation: &Evaluation<'_>) -> Option<Note> {
+    let package = constants.unscanned_package(evaluation.key_node)?;
+    let name = excerpt(evaluation.key_node.text());
+    let message = match &evaluation.key {
+        Some(key) if normalized(&name).contains(&normalized(key)) => return None,
+        Some(key) => format!(
+            "`{name}` comes from {package}, and was taken for a scanned constant of that name, which is '{key}'; check that they are the same"
+        ),
+        None => format!("the key `{name}` comes from {package}, which was not scanned"),
+    };
+    let node = evaluation.node;
+    Some(Note::new(&node.tree.path, node.line(), message))
+}
+
+/// The text before and after each opening parenthesis of a line.
+fn openings(line: &str) -> impl Iterator<Item = (&str, &str)> {
+    line.split('(').zip(line.split('(').skip(1))
+}
+
+/// The name of the function that a call such as `keys.filter(isOn)` applies to a list.
+fn mapped_function<'l>(head: &str, rest: &'l str) -> Option<&'l str> {
+    let (argument, _) = rest.split_once([',', ')'])?;
+    if argument.contains(' ') || !listed(MAPPERS, words(head).next_back()?) {
+        return None;
+    }
+    words(argument).next_back()
+}
+
+/// Whether an SDK's method gets a variable and a fallback, as in `getBooleanValue(key, false)`.
+fn reads_variable(head: &str, rest: &str) -> bool {
+    let callee = words(head).next_back().unwrap_or_default().replace('_', "");
+    let Some((argument, _)) = rest.split_once(',') else {
+        return false;
+    };
+    let value = argument.rsplit(": ").next().unwrap_or_default();
+
+    contains_any(&callee, READS)
+        && !contains_any(&callee, "enabled")
+        && value
+            .trim_start_matches(['$', '@'])
+            .starts_with(char::is_lowercase)
+        && !value.contains([' ', ')', '"', '\''])
+        && !words(head).any(|word| listed("def fun func function fn", word))
+}
+
 pub struct DynamicKey {
     pub note: Note,
     pub pattern: String,
@@ -122,6 +264,8 @@ impl DynamicKey {
 pub struct DynamicKeys {
     sites: Vec<DynamicKey>,
     called: BTreeSet<String>,
+    /// Functions that are applied to a list, and so get keys that no call shows.
+    mapped: BTreeSet<String>,
     /// Files in which a call that is not recognized may take a variable as its key.
     suspects: BTreeSet<String>,
 }
@@ -145,39 +289,35 @@ impl DynamicKeys {
         }
     }
 
-    /// Finds an interpolated first argument of a flag call in a file without a syntax tree.
-    pub fn add_text(&mut self, source: &Source) {
+    /// Finds built keys where no call is recognized: in a file without a syntax tree, a template or a component's property.
+    pub fn add_text(&mut self, source: &Source, is_parsed: bool, evaluations: &[Evaluation<'_>]) {
+        let is_searched =
+            !is_parsed && source.is_code() || listed(MARKUP_EXTENSIONS, extension(&source.path));
+        if !is_searched || is_test(&source.path) {
+            return;
+        }
+
         let lines = source
             .text
             .lines()
             .zip(1..)
             .filter(|(line, _)| line.len() < MAX_LINE_BYTES);
 
-        for (line, number) in lines.filter(|_| source.is_code() && !is_test(&source.path)) {
-            let Some((head, rest)) = line.split_once('"') else {
+        let mut previous = "";
+        for (line, number) in lines {
+            let above = std::mem::replace(&mut previous, line);
+            let is_here = |evaluation: &Evaluation<'_>| evaluation.key_node.line() == number;
+            if evaluations.iter().any(is_here) {
                 continue;
-            };
-            let key = rest.split('"').next().unwrap_or_default();
-            let callee = head
-                .trim_end_matches(['(', ':', ' '])
-                .rsplit([' ', '('])
-                .next()
-                .unwrap_or_default();
+            }
 
-            let pattern = glob(key);
-            if pattern.contains('*')
-                && pattern.contains(char::is_alphanumeric)
-                && !pattern.contains([' ', '/'])
-                && (contains_any(callee, FLAG_WORDS) || contains_any(callee, "enabled variation"))
-            {
-                let note = Note::new(
-                    &source.path,
-                    number,
-                    format!("dynamic key `{}`", excerpt(key)),
-                );
-
+            for (at, quote) in line.match_indices(QUOTES) {
+                let Some((key, pattern)) = built_key(above, line, at, quote) else {
+                    continue;
+                };
+                let message = format!("dynamic key `{}`", excerpt(key));
                 self.sites.push(DynamicKey {
-                    note,
+                    note: Note::new(&source.path, number, message),
                     pattern,
                     wrapper: None,
                     is_object: false,
@@ -189,38 +329,41 @@ impl DynamicKeys {
     /// Looks for a call such as `flags.isEnabled(name)` outside the lines of a file's evaluations.
     pub fn add_unrecognized(&mut self, source: &Source, evaluations: &[Evaluation<'_>]) {
         let asks = |line: &str| {
-            line.split('(')
-                .zip(line.split('(').skip(1))
-                .any(|(head, rest)| {
-                    let callee = head.rsplit([' ', '!']).next().unwrap_or_default();
-                    let argument = rest.split([',', ')']).next().unwrap_or_default();
-                    argument.starts_with(char::is_lowercase)
-                        && argument.chars().all(|character| {
-                            character.is_alphanumeric() || "_.".contains(character)
-                        })
-                        && !listed("true false", argument)
-                        && contains_any(callee, "enabled variation")
-                        && contains_any(callee, FLAG_WORDS)
-                        && !words(head).any(|word| listed("def fun func function fn", word))
-                })
+            openings(line).any(|(head, rest)| {
+                let callee = head.rsplit([' ', '!']).next().unwrap_or_default();
+                let argument = rest.split([',', ')']).next().unwrap_or_default();
+                argument.starts_with(char::is_lowercase)
+                    && argument
+                        .chars()
+                        .all(|character| character.is_alphanumeric() || "_.".contains(character))
+                    && !listed("true false", argument)
+                    && contains_any(callee, "enabled variation")
+                    && contains_any(callee, FLAG_WORDS)
+                    && !words(head).any(|word| listed("def fun func function fn", word))
+            })
         };
 
-        let mut lines = source
+        if !source.is_code() || is_test(&source.path) {
+            return;
+        }
+
+        let has_grammar = Grammar::of(&source.path).is_some();
+        let lines = source
             .text
             .lines()
             .zip(1..)
             .filter(|(line, _)| line.len() < MAX_LINE_BYTES);
 
-        if source.is_code()
-            && !is_test(&source.path)
-            && lines.any(|(line, number)| {
-                asks(line)
-                    && evaluations
-                        .iter()
-                        .all(|evaluation| evaluation.key_node.line() != number)
-            })
-        {
-            self.suspects.insert(source.path.clone());
+        for (line, number) in lines {
+            let mapped = openings(line).filter_map(|(head, rest)| mapped_function(head, rest));
+            self.mapped.extend(mapped.map(str::to_owned));
+
+            let is_here = |evaluation: &Evaluation<'_>| evaluation.key_node.line() == number;
+            let reads =
+                !has_grammar && openings(line).any(|(head, rest)| reads_variable(head, rest));
+            if reads || asks(line) && !evaluations.iter().any(is_here) {
+                self.suspects.insert(source.path.clone());
+            }
         }
     }
 
@@ -229,7 +372,7 @@ impl DynamicKeys {
         let unresolved = |site: &DynamicKey| {
             site.wrapper
                 .as_ref()
-                .is_none_or(|name| !self.called.contains(name))
+                .is_none_or(|name| !self.called.contains(name) || self.mapped.contains(name))
         };
         let sites: Vec<_> = self.sites.into_iter().filter(unresolved).collect();
         let unknown = sites

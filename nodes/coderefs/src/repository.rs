@@ -1,9 +1,10 @@
 //! Reads the text files of a folder.
 //!
 //! Installed dependencies and binary files are named, but not searched. Generated, minified and very large files are
-//! searched as text, and never patched. After an unreadable file, a link to outside the folder or a missing submodule, no
-//! flag counts as absent.
+//! searched as text, and never patched. After an unreadable file, a link to outside the folder, a missing submodule, a
+//! sparse checkout or a failure of Git, no flag counts as absent.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
@@ -11,6 +12,7 @@ use std::path::Path;
 use serde::Serialize;
 
 use crate::aliases::Alias;
+use crate::spelling::subwords;
 use crate::syntax::{Grammar, Language, Tree, contains_any, listed};
 use crate::{git, records};
 
@@ -23,6 +25,7 @@ const MINIFIED_LINE_BYTES: usize = 1_000;
 const GENERATED: &str = "the file is generated; regenerate it without the flag";
 const TOO_LARGE: &str = "more than 2 GiB of text; name a subfolder or use --exclude";
 const SNIFFED_BYTES: u64 = 8 << 10;
+const GIT_FOLDER: &str = ".git";
 const TOOL_FOLDERS: &str = ".git .hg .svn __pycache__";
 const DEPENDENCY_FOLDERS: &str = "node_modules site-packages";
 /// Files by which a package manager marks a `vendor` or `.yarn` folder as its own.
@@ -187,23 +190,45 @@ impl Source {
     }
 }
 
+/// Whether a file is named after an A/B test, as `price_ab_test.py` is. Go compiles no `_test.go` file into a program.
+fn names_ab_test(name: &str) -> bool {
+    let Some((stem, extension)) = name.rsplit_once('.') else {
+        return false;
+    };
+    let words: Vec<_> = subwords(stem).collect();
+    extension != "go"
+        && !stem.contains('.')
+        && matches!(words.as_slice(), [.., kind, _] if kind.eq_ignore_ascii_case("ab"))
+}
+
 pub(crate) fn is_test(path: &str) -> bool {
-    path.split('/').any(|part| {
+    // Maven and Gradle ship every class under `src/main`, whatever its name.
+    let outside = path
+        .split_once("src/main/")
+        .filter(|_| listed("java kt scala groovy", extension(path)))
+        .map_or(path, |(outside, _)| outside);
+
+    let has_test_ending = |part: &str| {
+        [
+            "Test.java",
+            "Tests.java",
+            "Test.kt",
+            "Tests.cs",
+            ".Test",
+            ".Tests",
+        ]
+        .iter()
+        .any(|end| part.ends_with(end))
+            || contains_any(part, "_test.")
+    };
+
+    outside.split('/').any(|part| {
         listed(
             "test tests __tests__ __mocks__ testdata e2e spec tests.rs tests.py conftest.py",
             part,
         ) || part.starts_with("test_")
-            || [
-                "Test.java",
-                "Tests.java",
-                "Test.kt",
-                "Tests.cs",
-                ".Test",
-                ".Tests",
-            ]
-            .iter()
-            .any(|end| part.ends_with(end))
-            || contains_any(part, "_test. _spec. .test. .spec. .cy.")
+            || has_test_ending(part) && !names_ab_test(part)
+            || contains_any(part, "_spec. .test. .spec. .cy.")
     })
 }
 
@@ -358,10 +383,11 @@ impl Repository {
                 })
         };
 
-        for path in git::tracked_but_ignored(&root)
-            .iter()
-            .filter(|path| is_wanted(path))
-        {
+        let ignored = git::tracked_but_ignored(&root).unwrap_or_else(|cause| {
+            repository.fail_git(&cause);
+            Vec::new()
+        });
+        for path in ignored.iter().filter(|path| is_wanted(path)) {
             let file = root.join(path);
             let path = path.to_string_lossy();
             if total <= MAX_TOTAL_BYTES && file.is_file() && !file.is_symlink() && !is_media(&path)
@@ -370,21 +396,55 @@ impl Repository {
             }
         }
 
-        for path in git::missing_submodules(&root)
-            .iter()
-            .filter(|path| is_wanted(Path::new(path)))
-        {
-            repository.fail(
-                path,
-                "not searched: the submodule is not checked out; check it out, or exclude it"
-                    .into(),
-            );
+        if let Err(cause) = repository.name_absent(&root, &is_wanted) {
+            repository.fail_git(&cause);
         }
 
         if total > MAX_TOTAL_BYTES {
             return Err(TOO_LARGE.into());
         }
         Ok(repository)
+    }
+
+    /// Names what the repository has and the folder lacks.
+    fn name_absent(
+        &mut self,
+        root: &Path,
+        is_wanted: &dyn Fn(&Path) -> bool,
+    ) -> Result<(), String> {
+        for path in git::missing_submodules(root)? {
+            if is_wanted(Path::new(&path)) {
+                const MESSAGE: &str =
+                    "not searched: the submodule is not checked out; check it out, or exclude it";
+                self.fail(&path, MESSAGE.into());
+            }
+        }
+
+        // One note stands for all files of a folder that is absent.
+        let mut absent = BTreeSet::new();
+        for file in git::left_out(root)? {
+            if is_wanted(&file) && !is_media(&file.to_string_lossy()) {
+                let missing = file.ancestors().filter(|path| !root.join(path).exists());
+                absent.extend(missing.last().map(|top| top.to_string_lossy().into_owned()));
+            }
+        }
+        for path in absent {
+            const MESSAGE: &str =
+                "not searched: the sparse checkout leaves it out; check it out, or exclude it";
+            self.fail(&path, MESSAGE.into());
+        }
+
+        Ok(())
+    }
+
+    /// Says once that Git could not tell which files a walk misses.
+    fn fail_git(&mut self, cause: &str) {
+        if !self.unread.iter().any(|path| path == GIT_FOLDER) {
+            self.fail(
+                GIT_FOLDER,
+                format!("some tracked files may not have been searched, because {cause}"),
+            );
+        }
     }
 
     fn fail(&mut self, path: &str, message: String) {

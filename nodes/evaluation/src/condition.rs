@@ -219,6 +219,15 @@ impl Test {
         }
     }
 
+    /// Whether its bound is a time or a date.
+    pub(crate) fn compares_time(&self) -> bool {
+        match self {
+            Self::Ordered(_, Bound::Date(..)) => true,
+            Self::Extended(extended) => extended.compares_time(),
+            _ => false,
+        }
+    }
+
     /// The one type of value that the test compares. `None` if it takes several.
     pub(crate) fn compared_type(&self) -> Option<ScalarType> {
         match self {
@@ -244,8 +253,9 @@ impl Test {
             | Self::Contains(Scalar::Text(_))
             | Self::Ordered(_, Bound::Version(_)) => Some(ScalarType::Text),
             Self::Any(tests) => {
-                let first = tests.first()?.compared_type();
-                first.filter(|_| tests.iter().all(|test| test.compared_type() == first))
+                let first = tests.first()?.compared_type()?;
+                let all_agree = tests.iter().all(|test| test.compared_type() == Some(first));
+                all_agree.then_some(first)
             }
             Self::Extended(extended) => extended.compared_type(),
             _ => None,

@@ -34,6 +34,7 @@ use crate::bucket::{spread, target_of};
 use crate::condition::{Condition, Test};
 use crate::context::{Context, Path, Seen};
 use crate::explain::{Trace, Untraced, step};
+use crate::extended::CURRENT_TIME;
 use crate::flag::{Allocation, CompiledFlag, Rule, Serve, State, find};
 use crate::holdout::held_variant;
 use crate::identity::Id;
@@ -156,6 +157,43 @@ pub fn rollout_exposure<'s>(
     }
 }
 
+/// Whether the flag's experiment would take this user if the flag were on and the enrollment open.
+/// Prerequisites that were turned off after `read_ms` count as on too.
+#[must_use]
+pub fn is_eligible(
+    snapshot: &Snapshot,
+    flag: &CompiledFlag,
+    context: &Context<'_>,
+    now_ms: i64,
+    read_ms: i64,
+) -> bool {
+    let Some(allocation) = &flag.allocation else {
+        return false;
+    };
+    let now = Now::of(snapshot, now_ms);
+    let is_usable = matches!(flag.state, State::Serving | State::Off | State::Disabled);
+    let is_forced = context
+        .unit()
+        .is_some_and(|unit| prerequisite::forced_for(flag, unit).is_some());
+    let held = prerequisite::held_at(flag, context, now, read_ms, &mut Untraced);
+    if !is_usable || is_forced || held != Some(true) {
+        return false;
+    }
+
+    let evaluation = after_prerequisites(flag, context, now, &mut Untraced);
+    let is_only_closed = || {
+        allocation.is_closed
+            && evaluation.reason == Reason::Default
+            && serve_held(flag, None, context, &mut Untraced).is_none()
+            && !is_unchecked(snapshot, flag, context)
+            && allocation
+                .placement
+                .as_ref()
+                .is_none_or(|placement| placement.admits(flag, context, &mut Untraced))
+    };
+    evaluation.assignment.is_some() || is_only_closed()
+}
+
 /// The variant that a percentage rule gives the user, with that variant's share of the rule.
 /// `None` unless the rule divides its users between `control` and another variant.
 #[must_use]
@@ -167,9 +205,10 @@ pub fn split_share<'s>(
     control: &str,
 ) -> Option<(&'s str, f64)> {
     let evaluation = evaluate_flag(snapshot, flag, context, now_ms);
-    let variant = evaluation
-        .variant
-        .filter(|_| evaluation.reason == Reason::Split)?;
+    if evaluation.reason != Reason::Split {
+        return None;
+    }
+    let variant = evaluation.variant?;
     let Matching::Rule(rule) =
         matching_asking(flag, context, Now::of(snapshot, now_ms), &mut Untraced)
     else {
@@ -478,13 +517,14 @@ pub(crate) fn after_prerequisites<'s>(
     if let Some(held) = serve_held(flag, None, context, trace) {
         return held;
     }
-    match flag.allocation.as_ref().filter(|_| counts(context, trace)) {
-        Some(allocation) if is_unchecked(now.snapshot, flag, context) => {
-            allocate_unchecked(flag, allocation, context, trace)
-        }
-        Some(allocation) => allocate(flag, allocation, context, trace),
-        None => serve_default(flag, trace),
+    let allocation = match flag.allocation.as_ref() {
+        Some(allocation) if counts(context, trace) => allocation,
+        _ => return serve_default(flag, trace),
+    };
+    if is_unchecked(now.snapshot, flag, context) {
+        return allocate_unchecked(flag, allocation, context, trace);
     }
+    allocate(flag, allocation, context, trace)
 }
 
 /// What a user gets who does not meet the flag's prerequisites.
@@ -640,8 +680,19 @@ pub(crate) fn all_hold<'c>(
             None => look_up(),
         };
 
+        let reads_clock = || {
+            condition.test.compares_time()
+                && attribute.is_some_and(|path| &*path.text == CURRENT_TIME)
+        };
+        let seen = match seen {
+            Seen::Missing if reads_clock() => members
+                .now_ms()
+                .map_or(Seen::Missing, |now_ms| Seen::Number(now_ms as f64)),
+            given => given,
+        };
+
         let holds = match &condition.test {
-            Test::Extended(extended) => extended.holds(&seen, context, members.now_ms()),
+            Test::Extended(extended) => extended.holds(&seen, context),
             test => test.holds(&seen),
         };
 

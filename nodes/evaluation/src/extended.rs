@@ -1,5 +1,6 @@
 //! Conditions with options, patterns, networks, times or another product's buckets.
 
+use std::io::Write as _;
 use std::net::IpAddr;
 
 use featureops_proto::internal::flag::time_bound;
@@ -17,11 +18,14 @@ use crate::condition::Test;
 use crate::context::{Context, Seen};
 use crate::explain::ScalarType;
 use crate::hashing::Hashing;
+use crate::identity::converts_key;
 use crate::refusal::{Outcome, refused, within};
 use crate::{as_float, compile, limits};
 
-/// For this attribute, the clock stands in when a time is compared.
+/// For this attribute, the clock stands in when a time or a date is compared.
 pub(crate) const CURRENT_TIME: &str = "currentTime";
+/// Enough for every 64-bit integer and its sign.
+const MAX_STACK_DIGITS: usize = 21;
 /// Matching takes time in proportion to both of these.
 const MAX_PATTERN_BYTES: usize = 32 << 10;
 const MAX_MATCHED_BYTES: usize = 4 << 10;
@@ -45,7 +49,6 @@ pub(crate) struct Extended {
     any_item: bool,
     convert: bool,
     or_targeting_key: bool,
-    reads_clock: bool,
 }
 
 /// The condition without options and with a positive operator, and whether it is negated.
@@ -143,11 +146,9 @@ impl Extended {
         let (mut plain, negate) = positive(given);
         let values = format!("{path}.values");
         within(&values, given.values.len(), limits::MAX_VALUES, "values")?;
-        let check = match (
-            plain.operator(),
-            time_bound(given).filter(|_| given.values.len() == 1),
-        ) {
-            (operator, Some(time)) => Check::Time(operator, unix_ms(&time)),
+        let has_one_value = given.values.len() == 1;
+        let check = match (plain.operator(), time_bound(given)) {
+            (operator, Some(time)) if has_one_value => Check::Time(operator, unix_ms(&time)),
             (Operator::Matches, _) => {
                 Check::Pattern(pattern(&texts(given, &values)?, ignore_case, &values)?)
             }
@@ -185,9 +186,11 @@ impl Extended {
                 }
             }
             _ => {
-                for value in plain.values.iter_mut().filter(|_| ignore_case) {
-                    if let Some(Kind::StringValue(text)) = &mut value.kind {
-                        *text = text.to_lowercase();
+                if ignore_case {
+                    for value in &mut plain.values {
+                        if let Some(Kind::StringValue(text)) = &mut value.kind {
+                            *text = text.to_lowercase();
+                        }
                     }
                 }
 
@@ -198,11 +201,10 @@ impl Extended {
         Ok(Self {
             operator: given.operator(),
             lowers: ignore_case && matches!(check, Check::Plain(_)),
-            reads_clock: matches!(check, Check::Time(..)) && given.attribute == CURRENT_TIME,
             check,
             negate,
             any_item,
-            convert,
+            convert: convert || converts_key(given),
             or_targeting_key,
         })
     }
@@ -214,19 +216,19 @@ impl Extended {
         }
     }
 
-    pub(crate) fn holds(
-        &self,
-        seen: &Seen<'_>,
-        context: &Context<'_>,
-        now_ms: Option<i64>,
-    ) -> bool {
+    /// As [`Test::compares_time`].
+    pub(crate) fn compares_time(&self) -> bool {
+        match &self.check {
+            Check::Plain(test) => test.compares_time(),
+            check => matches!(check, Check::Time(..)),
+        }
+    }
+
+    pub(crate) fn holds(&self, seen: &Seen<'_>, context: &Context<'_>) -> bool {
         let holds = match (seen, &self.check) {
             (_, Check::Buckets(hashing, from, to)) => hashing
                 .position(context)
                 .is_some_and(|at| (*from..*to).contains(&at)),
-            (Seen::Missing, _) if self.reads_clock => {
-                now_ms.is_some_and(|ms| self.as_it_is(&Seen::Number(ms as f64)))
-            }
             (Seen::Missing, _) if self.or_targeting_key => context
                 .unit()
                 .is_some_and(|unit| self.in_any_form(&Seen::Text(unit))),
@@ -256,12 +258,27 @@ impl Extended {
                     Seen::Text(text) => text.parse().is_ok_and(|number: f64| {
                         number.is_finite() && self.as_it_is(&Seen::Number(number))
                     }),
-                    Seen::Number(number) => self.as_it_is(&Seen::Text(&number.to_string())),
+                    Seen::Number(number) => self.as_digits(*number),
                     Seen::Boolean(truth) => {
                         self.as_it_is(&Seen::Text(if *truth { "true" } else { "false" }))
                     }
                     _ => false,
                 }
+    }
+
+    /// Tests a number as text. An id fits on the stack, so testing it does not allocate.
+    fn as_digits(&self, number: f64) -> bool {
+        let mut buffer = [0; MAX_STACK_DIGITS];
+        let mut rest = buffer.as_mut_slice();
+        if write!(rest, "{number}").is_err() {
+            return self.as_it_is(&Seen::Text(&number.to_string()));
+        }
+
+        let length = MAX_STACK_DIGITS - rest.len();
+        buffer
+            .get(..length)
+            .and_then(|digits| str::from_utf8(digits).ok())
+            .is_some_and(|digits| self.as_it_is(&Seen::Text(digits)))
     }
 
     fn as_it_is(&self, seen: &Seen<'_>) -> bool {

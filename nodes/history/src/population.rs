@@ -332,6 +332,8 @@ struct Loading<'a> {
     units: Vec<Unit>,
     links: Vec<Link>,
     known: IdMap<u32>,
+    /// When the devices of other parts entered, for those that compete for a user of this one.
+    entries_ms: IdMap<i64>,
     object_bytes: usize,
     is_full: bool,
 }
@@ -358,13 +360,14 @@ impl<'a> Loading<'a> {
             is_of_people: order.subject.is_of_people(),
             ..Population::default()
         };
-        let (units, links, known) = Default::default();
+        let (units, links, known, entries_ms) = Default::default();
         Self {
             order,
             population,
             units,
             links,
             known,
+            entries_ms,
             object_bytes: 0,
             is_full: false,
         }
@@ -481,6 +484,9 @@ impl<'a> Loading<'a> {
             let first = (row.position, number);
             let (id, target, rank) = if subject.is_of_people() {
                 (row.unit(), row.user, first)
+            } else if subject.is_external && row.allocation_version() != 0 {
+                // The earliest exposure decides, whatever the order of a table's rows.
+                (row.user, row.unit(), (i64::MIN + row.event_time.max(0), 0))
             } else if subject.holdout.is_empty() {
                 (row.user, row.unit(), (-row.position, -number))
             } else {
@@ -533,6 +539,7 @@ impl<'a> Loading<'a> {
         let Size { units, links } = self.order.row_bytes;
         (self.units.len() + self.population.units.len()) * units
             + (self.links.len() + self.population.links.len()) * links
+            + self.entries_ms.capacity() * size_of::<(i64, i64)>()
             + self.object_bytes
     }
 

@@ -20,7 +20,8 @@ use featureops_proto::v1::{EvaluationError, Reason};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::{render, session};
 use featureops_text::format::value_of_json;
-use featureops_text::nearest::suggestion;
+use featureops_text::json;
+use featureops_text::nearest::{misspelt, suggestion};
 use prost_types::{Struct, Value};
 use serde_json::Value as Json;
 
@@ -119,7 +120,7 @@ fn of_table(path: &Path) -> Result<Vec<Case>, String> {
                 }
                 attribute => {
                     let attribute = attribute.strip_prefix("context.").unwrap_or(attribute);
-                    render::put_attribute(&mut context, attribute, read());
+                    json::put_attribute(&mut context, attribute, read());
                     None
                 }
             };
@@ -135,7 +136,22 @@ fn of_table(path: &Path) -> Result<Vec<Case>, String> {
     for note in table.notes() {
         session::progress(&note);
     }
+    for (column, meant) in misspelt_columns(table.columns()) {
+        session::progress(&format!(
+            "warning: the column '{column}' is read as an attribute; did you mean '{meant}'? If it is an attribute, name it context.{column}"
+        ));
+    }
     Ok(cases)
+}
+
+/// The columns that are a slip away from a field that the table lacks, each with that field.
+fn misspelt_columns(columns: &[String]) -> Vec<(&str, &'static str)> {
+    let mut lacking = vec!["unit", "variant", "value", "reason", "error"];
+    lacking.retain(|field| columns.iter().all(|column| own_name(column) != *field));
+    columns
+        .iter()
+        .filter_map(|column| Some((column.as_str(), misspelt(column, lacking.iter().copied())?)))
+        .collect()
 }
 
 /// A cell as an attribute or an expected value.
@@ -185,8 +201,8 @@ fn of_fields(place: &str, given: Json) -> Result<Case, String> {
             "name" => case.name = format!("{place} ({})", text(given)?),
             "unit" if given.is_u64() => unit = Some(given.to_string()),
             "unit" => unit = Some(text(given)?),
-            "context" => match value_of_json(&given).kind {
-                Some(prost_types::value::Kind::StructValue(context)) => case.context = context,
+            "context" => match given {
+                Json::Object(context) => case.context = json::context(context),
                 _ => return Err("context: must be an object".to_owned()),
             },
             "variant" if given.is_null() => case.variant = Some(None),
@@ -315,6 +331,20 @@ mod tests {
     }
 
     #[test]
+    fn a_column_that_nearly_names_an_expectation_is_found() {
+        let slips = [
+            "flag",
+            "Variant",
+            "variants",
+            "reson",
+            "region",
+            "context.values",
+        ];
+        let columns = slips.map(str::to_owned);
+        assert_eq!(misspelt_columns(&columns), [("reson", "reason")]);
+    }
+
+    #[test]
     fn cells_keep_their_types() {
         let cases = of_csv("flag;variant;price;tags\nf;on;19,5;a,b\n").unwrap();
         assert_eq!(cases[0].context.fields["price"], Value::from(19.5_f64));
@@ -322,6 +352,15 @@ mod tests {
         let first = "{\"flag\": \"f\", \"value\": 1}\n".repeat(20_000);
         let cases = of_csv(&(first + r#"{"flag": "f", "value": 1, "zip": "12345"}"#)).unwrap();
         assert_eq!(cases[20_000].context.fields["zip"], Value::from("12345"));
+    }
+
+    #[test]
+    fn long_ids_keep_their_digits() {
+        let csv = of_csv("flag,variant,org.id\nf,on,1152921504606846977\n").unwrap();
+        let yaml = "- {flag: f, variant: a, context: {org: {id: 1152921504606846977}}}";
+        let expected = value_of_json(&serde_json::json!({ "id": "1152921504606846977" }));
+        assert_eq!(csv[0].context.fields["org"], expected);
+        assert_eq!(of_json(yaml).unwrap()[0].context.fields["org"], expected);
     }
 
     #[test]

@@ -147,7 +147,7 @@ table! {
     UNIFIED_IDS = 10, below: "an early link may be lost, a receipt names the only experiment, and holdouts take users";
     /// A result goes on from the event history after a restore, and stores the time of which the restore has lost events.
     RESTORED_RESULTS = 10, below: "it switches to the ledger, which has no replaced rows";
-    /// The warehouse export has the table `sign_ins`.
+    /// The warehouse export has the tables `sign_ins` and `accounts`.
     EXPORTED_SIGN_INS = 10, below: "it has no sign-ins";
     /// The cluster records when secrets were used, and by which applications.
     RECORDED_USES = 10, below: "a node knows only its own callers, and applications are not listed";
@@ -177,6 +177,8 @@ table! {
     EXCLUDED_SEGMENTS = 10, below: "they are refused";
     /// Lost telemetry and events hold the flags whose guardrails would have read them.
     TELEMETRY_LOSSES = 10, below: "losses are only counted";
+    /// An experiment neither grows, ships nor takes its last look while its events wait in Kafka.
+    KAFKA_BACKLOG = 10, below: "it decides without them";
     /// A node decodes the spans that it receives, traces have a memory setting, and an environment stores more routes.
     TELEMETRY_AT_SCALE = 10, below: "the leader decodes all spans, the setting is refused, and guarded flags share 2,000 routes";
     /// A change request can create the layer for its experiment, and so can a team's member.
@@ -197,6 +199,14 @@ table! {
     ACCOUNTS = 10, below: "invitations are refused, and the console takes only tokens and single sign-on";
     /// Tokens with the same name or address are one person for approvals, and a team can name an address with `'` or `+`.
     ONE_PERSON = 10, below: "each token counts as a person, and a team refuses such an address";
+    /// A campaign's variant records on whose winner it is based.
+    VARIANT_ORIGINS = 10, below: "only its rationale says so";
+    /// A segment records when its clauses last changed.
+    DATED_CLAUSES = 10, below: "an edit of its labels counts as one of its clauses";
+    /// A loaded experiment records its daily arrivals.
+    LOADED_ARRIVALS = 10, below: "its monthly gain extends its pace although its audience has run out";
+    /// A guardrail follows a change of its metric's direction.
+    FOLLOWED_DIRECTIONS = 10, below: "it keeps the direction that the metric had when the guardrail was set";
 }
 
 table! {

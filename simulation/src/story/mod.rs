@@ -14,8 +14,10 @@ mod connection;
 mod network;
 mod peer;
 mod person;
+mod restore;
 
 use std::cell::RefCell;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -25,6 +27,7 @@ pub use connection::Connection;
 use featureops_cli::internal::{CommandLine, load_console, mount_console};
 use featureops_cluster::Environment;
 use featureops_cluster::storage::memory::MemoryDisk;
+use featureops_core::replication::unit_key::{KeyFile, UnitKeyStore};
 use featureops_server::config::NodeConfig;
 use featureops_server::node::Node;
 use featureops_serving::host::Host;
@@ -52,7 +55,9 @@ pub struct Story {
     node: RefCell<Option<Node>>,
     config: NodeConfig,
     environment: Environment,
-    /// Holds the node's keys.
+    /// After a restore, the node's new disk and data folder.
+    restored: RefCell<Option<(Environment, PathBuf)>>,
+    /// Holds the node's keys, until a restore.
     machine: Machine,
     network: Network,
     channel: Channel,
@@ -126,6 +131,7 @@ impl Story {
                 transport: Arc::new(network.clone()),
                 compute: Arc::new(OneAtATime),
             },
+            restored: RefCell::default(),
             machine,
             network,
             command_line: RefCell::default(),
@@ -137,16 +143,19 @@ impl Story {
     }
 
     fn start_node(&self) -> Node {
+        let restored = self.restored.borrow().clone();
+        let keys: Arc<dyn UnitKeyStore> = match &restored {
+            Some((_, folder)) => Arc::new(KeyFile::new(folder)),
+            None => Arc::new(self.machine.clone()),
+        };
+        let original = || (self.environment.clone(), self.folder.path().to_owned());
+        let (environment, data) = restored.unwrap_or_else(original);
         let config = NodeConfig {
-            data: self.folder.path().to_owned(),
+            data,
             ..self.config.clone()
         };
         let console = load_console(&config).expect("the default settings are valid");
-        let starting = Node::start_with(
-            self.environment.clone(),
-            config,
-            Arc::new(self.machine.clone()),
-        );
+        let starting = Node::start_with(environment, config, keys);
         let node = self.block_on(starting).expect("the node should start");
         mount_console(&node, console);
         node

@@ -1,5 +1,6 @@
 //! Campaign steps on constructed data.
 
+use featureops_proto::timestamp;
 use featureops_proto::v1::{self, CampaignResults};
 
 use super::*;
@@ -147,7 +148,11 @@ fn an_unclear_leader_among_several_variants_gets_a_runoff() {
 #[test]
 fn a_fruitless_campaign_rests_unless_its_lift_fades() {
     let mut resting = after_rounds(ROUNDS_BEFORE_REST, 400, 6);
-    assert!(matches!(next(&resting), Step::Wait(_)));
+    let (step, timed) = super::next_with_time(&resting, None);
+    let timed = timed.unwrap();
+    assert_eq!(timed.lead, "10 rounds found no winner; resting until");
+    let status = format!("{} {}", timed.lead, timed.time.unwrap());
+    assert_eq!(step, Step::Wait(status));
     assert!(matches!(
         next(&after_rounds(ROUNDS_BEFORE_REST, 400, 7)),
         Step::Propose(_)
@@ -181,7 +186,9 @@ fn the_holdout_interval_covers_the_true_lift() {
     let mut draw = |users: u64, rate: f64| {
         (
             users,
-            (0..users).filter(|_| rng.unit() < rate).count() as u64,
+            (0..users)
+                .map(|_| u64::from(rng.unit() < rate))
+                .sum::<u64>(),
         )
     };
 
@@ -354,4 +361,32 @@ fn a_runoff_that_the_flag_cannot_take_leaves_room_for_a_full_round() {
     };
     plan.retain(|_| false);
     assert_eq!(plan.vacancies(), 3);
+}
+
+#[test]
+fn an_early_round_does_not_count_for_the_gain_over_the_holdout() {
+    let round = |champion_converted: u64, early: bool| CampaignRound {
+        control: "champion".to_owned(),
+        results: Some(CampaignResults {
+            early,
+            ..results::of_round(&inputs([
+                (15_000, champion_converted),
+                (4_000, 400),
+                (1_000, 80),
+            ]))
+        }),
+        ..Default::default()
+    };
+    let gain = |rounds: Vec<CampaignRound>| {
+        let campaign = Campaign {
+            rounds,
+            ..Default::default()
+        };
+        results::scorecard(&campaign, false).holdout_lift
+    };
+
+    let complete = gain(vec![round(1_500, false)]);
+    assert!(complete.unwrap().estimate > 0.0);
+    assert_eq!(gain(vec![round(1_500, false), round(300, true)]), complete);
+    assert_eq!(gain(vec![round(300, true)]), None);
 }

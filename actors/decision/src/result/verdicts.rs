@@ -33,6 +33,7 @@ pub(super) struct Oversight {
     block: Option<ResultNote>,
     tripped: String,
     shipped: String,
+    holdout: Option<usize>,
     retired: Vec<usize>,
     dropped: Vec<usize>,
     excluded: Vec<usize>,
@@ -65,6 +66,7 @@ impl Oversight {
                 .map(|optimizer| optimizer.tripped_variant.clone())
                 .unwrap_or_default(),
             shipped: context.shipped.clone(),
+            holdout: context.holdout,
             retired: (1..inputs.arms.len())
                 .filter(|arm| is_retired(inputs, *arm))
                 .collect(),
@@ -316,13 +318,16 @@ pub(super) fn decide(
         withhold_readings(result, arm, reading);
 
         let harmed_row = harmed_rows(arm).next().and_then(|at| board.rows.get(at));
-        if let Some(row) = harmed_row.filter(|_| oversight.holds(ruling)) {
+        if let Some(row) = harmed_row
+            && oversight.holds(ruling)
+        {
             holds.push(hold_for(row, board.metric_name(&row.metric.metric), arm));
         }
 
-        let ln_evidence = primary
-            .filter(|_| reading != Reading::Early)
-            .map_or(0.0, |row| ln_evidence(row, arm));
+        let ln_evidence = match primary {
+            Some(row) if reading != Reading::Early => ln_evidence(row, arm),
+            _ => 0.0,
+        };
         arms.push(ArmVerdict {
             arm,
             verdict: ruling.verdict(),
@@ -335,6 +340,7 @@ pub(super) fn decide(
     let rank = |arm: usize, variant: &VariantResult| {
         (
             variant.variant == oversight.shipped,
+            oversight.holdout != Some(arm) || variant.reading() == Reading::Better,
             prominence(variant.reading()),
             winner == Some(arm),
             !variant.dropped,
@@ -382,11 +388,9 @@ fn withhold_readings(result: &mut ExperimentResult, arm: usize, reading: Reading
                 .is_some_and(|cell| cell.reading() != Reading::Inconclusive);
 
         let is_withheld = reading == Reading::Blocked || (reading == Reading::Early && !speaks);
-        row.cells
-            .get_mut(arm)
-            .filter(|_| is_withheld)
-            .into_iter()
-            .for_each(|cell| cell.set_reading(reading));
+        if is_withheld && let Some(cell) = row.cells.get_mut(arm) {
+            cell.set_reading(reading);
+        }
     }
 }
 

@@ -90,6 +90,12 @@ pub trait Source {
     fn reads_flag(&self, _service: &str) -> bool {
         false
     }
+
+    /// The flag's services that send the rule's metric, if others send it too. `None` if all traffic stands for them.
+    #[doc(hidden)]
+    fn own_senders(&self, _rule: &GuardRule) -> Option<Vec<String>> {
+        None
+    }
 }
 
 pub struct Comparison<'a> {
@@ -145,13 +151,14 @@ fn usual_bursts(record: &RolloutBaseline, rule: &GuardRule, of_audience: bool) -
         Usual::load(record, &key)?.scaled(!is_mean(rule), baseline(&key)?, own_baseline)
     };
 
-    let services = record
-        .services
+    let covered_services = if rule.service.is_empty() {
+        record.services.as_slice()
+    } else {
+        &[]
+    };
+    covered_services
         .iter()
-        .filter(|_| rule.service.is_empty())
-        .chain([&rule.service]);
-
-    services
+        .chain([&rule.service])
         .filter_map(of_service)
         .max_by(|a, b| a.level.total_cmp(&b.level))
 }
@@ -706,13 +713,24 @@ impl<'a> Comparison<'a> {
             .iter()
             .filter(|rule| rule.bound.is_none() && rule.error_statuses != [REFUSALS])
         {
-            let services = Vec::from_iter(
-                self.record
-                    .services
-                    .iter()
-                    .filter(|_| is_kept_by_service(rule))
-                    .cloned(),
-            );
+            if self.frame.policy.judges_all_routes
+                && let Some(senders) = source.own_senders(rule)
+            {
+                for service in senders.into_iter().take(MAX_SERVICES) {
+                    let of_service = GuardRule {
+                        service,
+                        ..rule.clone()
+                    };
+                    self.add_all_traffic(of_service, source);
+                }
+                continue;
+            }
+
+            let services = if is_kept_by_service(rule) {
+                self.record.services.clone()
+            } else {
+                Vec::new()
+            };
 
             for service in if services.is_empty() {
                 vec![String::new()]

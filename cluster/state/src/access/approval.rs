@@ -21,7 +21,6 @@ use prost::Message as _;
 
 use crate::State;
 use crate::access::changes::{STRICT_LEVEL, change_of, is_end, part};
-use crate::access::oversight::default_levels;
 use crate::access::widening::starts_safe;
 use crate::apply::described;
 use crate::experiments::allocation::weights_of;
@@ -123,15 +122,8 @@ impl State {
                 is_strict && self.undoes_protection(resolve, environment, id)
             }
             C::SetFlagAutonomy(set) => {
-                let before = self
-                    .flag_record(environment, id)
-                    .and_then(|record| record.autonomy)
-                    .unwrap_or_else(default_levels);
-
-                is_strict
-                    && set
-                        .autonomy
-                        .is_some_and(|levels| levels.growth > before.growth)
+                let granted = self.granted_growth(&key(environment, id));
+                is_strict && set.autonomy.is_some_and(|levels| levels.growth > granted)
             }
             C::PutRecord(put) => {
                 is_strict && self.redirects_rollback(put, environment, id)
@@ -276,7 +268,7 @@ impl State {
     }
 
     /// Whether the users whom a started experiment lets go get another variant than the safe one.
-    fn leaves_unsafe_default(&self, environment: &str, id: &str) -> bool {
+    pub(crate) fn leaves_unsafe_default(&self, environment: &str, id: &str) -> bool {
         let started = self
             .experiment(environment, id)
             .filter(|experiment| experiment.start_time.is_some());
@@ -289,13 +281,14 @@ impl State {
     /// Whether it takes back a trip, a guardrail's step, a cut of a variant's traffic, or a promotion that replaced an
     /// unsafe default.
     fn undoes_protection(&self, resolve: &ResolveDecision, environment: &str, id: &str) -> bool {
+        if resolve.resolution() != Resolution::Revert {
+            return false;
+        }
         let found = id
             .parse()
             .ok()
             .and_then(|number| self.decisions.get(number));
-
-        let Some((flag, decision)) = found.filter(|_| resolve.resolution() == Resolution::Revert)
-        else {
+        let Some((flag, decision)) = found else {
             return false;
         };
 

@@ -1,15 +1,19 @@
 //! Whether a flag's new definition can give a user a variant other than the safe one, which they do not get now.
 //!
-//! The answer is yes in doubt. It limits what an agent may do in a freeze or a guardrail's pause.
+//! The answer is yes in doubt. It limits what an agent may do in a freeze or a guardrail's pause, and which schedules run in a pause.
 
-use featureops_proto::internal::flag::{fixed_variant, off_variant, serving};
+use featureops_proto::internal::flag::{FIELDS, copy, fixed_variant, off_variant, serving};
+use featureops_proto::internal::levels;
+use featureops_proto::log::ScheduleRecord;
 use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{Flag, Prerequisite, Rule, ScheduledChange};
 
 use crate::State;
 use crate::experiments::allocation::BUCKETS;
+use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::flags::stages;
-use crate::guards::shares;
+use crate::guards::{rollouts, shares};
 use crate::state::Key;
 
 /// The variant that a rollback gives to everyone.
@@ -26,6 +30,27 @@ pub(super) fn starts_safe(flag: &Flag) -> bool {
         && flag.variants.get(flag.default_variant()) != Some(&true.into())
 }
 
+/// The definition with the fields that a scheduled change writes.
+fn as_scheduled(present: &Flag, change: &ScheduledChange) -> Flag {
+    let mut after = present.clone();
+    let Some(written) = &change.flag else {
+        return after;
+    };
+    let paths: Vec<&str> = change
+        .update_mask
+        .iter()
+        .flat_map(|mask| &mask.paths)
+        .filter_map(|path| path.split('.').next())
+        .collect();
+
+    for (field, _) in FIELDS {
+        if paths.is_empty() || paths.contains(&"*") || paths.contains(field) {
+            copy(&mut after, written, field);
+        }
+    }
+    after
+}
+
 /// Two definitions of a flag that have the same safe variant.
 struct Edit<'a> {
     old: &'a Flag,
@@ -40,19 +65,6 @@ impl Edit<'_> {
             Some(Serve::Variant(served)) => BUCKETS * u32::from(served == variant),
             _ => shares::share(&shares::weights(flag, rule, self.safe, time_ms), variant),
         }
-    }
-
-    /// Whether it adds an override to another variant than the safe one, or lifts one to the safe variant.
-    fn widens_overrides(&self) -> bool {
-        let is_added = |(user, variant): (&String, &String)| {
-            variant != self.safe
-                && (self.old.disabled || self.old.forced.get(user) != Some(variant))
-        };
-        let is_lifted = |(user, variant): (&String, &String)| {
-            variant == self.safe && !self.new.forced.contains_key(user)
-        };
-
-        self.new.forced.iter().any(is_added) || self.old.forced.iter().any(is_lifted)
     }
 
     /// Whether a rule gives one of its variants a larger share than before, or splits by something else.
@@ -109,7 +121,7 @@ impl Edit<'_> {
         }
 
         (self.new.for_clients && !self.old.for_clients)
-            || self.widens_overrides()
+            || stages::widens_overrides(self.old, self.new, self.safe)
             || self.new.rules.iter().any(|rule| self.widens_rule(rule))
             || self.widens_targeting()
     }
@@ -171,5 +183,49 @@ impl State {
 
         self.widens_flag(flag, definition)
             || (self.served_now(flag) != Some(serving(definition)) && has_inverse_dependent())
+    }
+
+    /// Whether a schedule can give a user another variant than the safe one, which that user does not get now.
+    fn schedule_widens(&self, record: &ScheduleRecord) -> bool {
+        if self.is_withdrawal(record) {
+            return false;
+        }
+        match intent_of(record) {
+            Some(intent) if intent.is_end => return true,
+            Some(_) if !stages::is_launch(record) => return false,
+            _ => {}
+        }
+
+        let flag = flag_of(record);
+        let action = record
+            .definition
+            .as_ref()
+            .and_then(|schedule| schedule.action.as_ref());
+        let (Some(Action::Change(change)), Some(present)) = (action, self.served_now(&flag)) else {
+            return false;
+        };
+        self.widens_flag(&flag, &as_scheduled(&present, change))
+    }
+
+    /// Whether a guardrail keeps a schedule from running at its time. An overtaken one does not wait, because it will fail.
+    pub(crate) fn guardrail_holds(&self, record: &ScheduleRecord) -> bool {
+        let flag = flag_of(record);
+
+        // A rollout stores its own step back or undo, which is no hold of the flag.
+        let is_taken_back = self
+            .flag_record(&flag.0, &flag.1)
+            .and_then(rollouts::active)
+            .is_some_and(|rollout| {
+                rollout.undone.is_some()
+                    || rollout.course.iter().any(|course| course.breach.is_some())
+            });
+        let is_paused = is_taken_back || self.guard_hold_ms(&flag) > time_ms(record);
+
+        self.feature_level() >= levels::APPROVAL_BY_EFFECT
+            && is_paused
+            && self.schedule_widens(record)
+            && self
+                .overtaking_schedule(&record.environment, &record.schedule)
+                .is_none()
     }
 }

@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::{AuditAction, MAX_REASON_CHARS, detail, kept_reason};
-use featureops_proto::internal::levels;
+use featureops_proto::internal::{levels, names};
 use featureops_proto::log::entry::Command as C;
+use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{ChangeRecord, NoteRefusal, Refusal, entry};
 use featureops_proto::v1::{AuditRecord, ChangeRequest, FlagVersionRecord, principal, schedule};
@@ -63,10 +64,23 @@ impl State {
     /// What a command does. The write of a stored record is named after its kind, as in `webhook.set`.
     pub(super) fn act_of(&self, command: &entry::Command) -> Act {
         let (action, resource) = described(command);
+        let resource = self.flag_of_decision(command).unwrap_or(resource);
         let action = self
             .record_action(command)
             .unwrap_or_else(|| action.to_string());
         Act { action, resource }
+    }
+
+    /// The full name of a submitted decision's flag. An experiment's owner gives only the key.
+    fn flag_of_decision(&self, command: &entry::Command) -> Option<String> {
+        let C::SubmitDecision(submit) = command else {
+            return None;
+        };
+        let decision = submit.decision.as_ref()?;
+        let experiment = Name::parse(&decision.experiment, Collection::Experiments).ok()?;
+        let is_key = featureops_proto::check_id(&decision.flag).is_ok();
+        (is_key && self.feature_level() >= levels::CHANGES_TOLD)
+            .then(|| Name::format(experiment.environment, Collection::Flags, &decision.flag))
     }
 
     /// Appends to the audit chain.
@@ -112,6 +126,10 @@ impl State {
             detail
         };
 
+        if refused.is_empty() && about.reason.is_empty() {
+            self.explain_own_versions(ctx, &act, &about.flags, &detail);
+        }
+
         let number = self.audit.append(AuditRecord {
             position: ctx.position,
             time: Some(timestamp(ctx.now_ms)),
@@ -131,6 +149,49 @@ impl State {
         });
 
         effects.push(Effect::AuditAppended { number });
+    }
+
+    /// A version that the clock, a freeze or a campaign has made takes its record's detail as its reason.
+    fn explain_own_versions(
+        &mut self,
+        ctx: &Context,
+        act: &Act,
+        flags: &BTreeSet<String>,
+        given: &str,
+    ) {
+        let is_explained = |action: &AuditAction| {
+            matches!(action, AuditAction::FlagSet | AuditAction::ExperimentClose)
+                || action.is_campaign_step()
+        };
+        if ctx.principal.kind() != principal::Kind::System
+            || self.feature_level() < levels::CHANGES_TOLD
+            || !detail::gives_reason(given)
+            || !AuditAction::ALL
+                .iter()
+                .any(|action| action.as_str() == act.action && is_explained(action))
+        {
+            return;
+        }
+
+        let credit = FlagVersionRecord {
+            description: kept_reason(given),
+            ..FlagVersionRecord::default()
+        };
+        for flag in flags {
+            self.credit_versions(&key(part(&act.resource, 1), flag), ctx.position, &credit);
+        }
+    }
+
+    /// Why the decision that a command submits or approves was made.
+    fn reason_of_decision(&self, command: &entry::Command) -> Option<String> {
+        match command {
+            C::SubmitDecision(submit) => Some(kept_reason(&submit.decision.as_ref()?.reason)),
+            C::ResolveDecision(resolve) if resolve.resolution() == Resolution::Approve => {
+                let (_, decision) = self.decisions.get(part(&resolve.name, 3).parse().ok()?)?;
+                Some(kept_reason(&decision.reason))
+            }
+            _ => None,
+        }
     }
 
     /// A command's detail with its reason, and with the variant that it shipped.
@@ -193,8 +254,8 @@ impl State {
 
     /// Tells of everything that an accepted command has changed, whichever command it is.
     ///
-    /// Its record names every flag that has a new version, and those versions get its reason. A schedule or a segment that
-    /// it has changed without naming it gets a record of its own.
+    /// Its record names every flag that has a new version, and those versions get its reason. A schedule, a segment or a
+    /// shared rule that it has changed without naming it gets a record of its own, and so do the flags that require a changed one.
     pub(super) fn tell_changes(
         &mut self,
         ctx: &Context,
@@ -215,8 +276,17 @@ impl State {
             return;
         }
 
+        // Programs read the detail of a decision's record, so its reason is the record's title.
+        let mut description = about.reason.clone();
+        if let Some(reason) = self.reason_of_decision(command) {
+            if description.is_empty() {
+                description.clone_from(&reason);
+            }
+            about.title = reason;
+        }
+
         let credit = FlagVersionRecord {
-            description: about.reason.clone(),
+            description,
             approver: matches!(command, C::ReviewChange(_)).then(|| ctx.principal.clone()),
             ..FlagVersionRecord::default()
         };
@@ -226,6 +296,9 @@ impl State {
             }
             about.flags.insert(flag.1);
         }
+        self.tell_dependents(ctx, &credit.description, effects);
+        self.restart_stages_behind_prerequisites(ctx);
+        self.tell_settings(ctx, command, &about.reason, effects);
 
         let (_, own_resource) = described(command);
         for (resource, (action, outcome)) in self.side_effects() {
@@ -242,8 +315,56 @@ impl State {
         }
     }
 
+    /// Names the flags that an import reaches only through their environment's shared rules or hashing.
+    fn tell_settings(
+        &mut self,
+        ctx: &Context,
+        command: &entry::Command,
+        reason: &str,
+        effects: &mut Vec<Effect>,
+    ) {
+        let action = AuditAction::EnvironmentSet;
+        if matches!(command, C::SetEnvironment(_)) || self.audit.has_action(ctx.position, action) {
+            return;
+        }
+
+        let edited = self.flags_with_new_versions();
+        let using = self.flags_using_changed_settings();
+        let mut by_environment = BTreeMap::<String, BTreeSet<String>>::new();
+        for (environment, flag) in using.difference(&edited).cloned() {
+            by_environment.entry(environment).or_default().insert(flag);
+        }
+
+        for (environment, flags) in by_environment {
+            let about = About {
+                flags,
+                reason: reason.to_owned(),
+                ..About::default()
+            };
+            let act = Act::new(action, names::environment(&environment));
+            let detail = "written together with the flags".to_owned();
+            self.record_about(ctx, act, about, detail, String::new(), effects);
+        }
+    }
+
+    /// The flags that may serve otherwise under the settings that the command in hand has written.
+    pub(super) fn flags_using_changed_settings(&self) -> BTreeSet<Key> {
+        let mut flags = BTreeSet::new();
+        for before in &self.before {
+            if let Before::Environment(environment, earlier) = before {
+                let earlier = earlier
+                    .as_ref()
+                    .and_then(|record| record.definition.clone())
+                    .unwrap_or_default();
+                let using = self.flags_changed_by_settings(environment, &earlier);
+                flags.extend(using.iter().map(|flag| key(environment, flag)));
+            }
+        }
+        flags
+    }
+
     /// The flags of which the command in hand has made a version.
-    fn flags_with_new_versions(&self) -> BTreeSet<Key> {
+    pub(super) fn flags_with_new_versions(&self) -> BTreeSet<Key> {
         let changed = self.before.iter().filter_map(|before| {
             let Before::Flag(flag, earlier) = before else {
                 return None;

@@ -179,6 +179,44 @@ fn add_ideas(
     Ok(())
 }
 
+/// Gives a person's variants another round, if the last one was cut short before it had judged them.
+fn return_ideas(campaign: &mut Campaign, flag: &Flag) {
+    let Some(round) = campaign
+        .rounds
+        .last()
+        .filter(|round| matches!(round.outcome(), RoundOutcome::Canceled | RoundOutcome::Harm))
+    else {
+        return;
+    };
+
+    // A generated variant is marked as such only in its first round.
+    let is_idea = |name: &String| {
+        let mut tested = campaign.rounds.iter().flat_map(|past| &past.variants);
+        let first = tested.find(|variant| variant.variant == *name);
+        first.is_some_and(|first| !first.generated)
+    };
+    let has_lost = |name: &String| {
+        round.results.as_ref().is_some_and(|results| {
+            let lift = results.lifts.get(name);
+            results.mixed.contains(name) || lift.is_some_and(|lift| lift.upper < 0.0)
+        })
+    };
+    let is_waiting = |variant: &CampaignVariant| {
+        let mut ideas = campaign.ideas.iter();
+        ideas.any(|idea| idea.variant == variant.variant || idea.value == variant.value)
+    };
+
+    let mut ideas: Vec<CampaignVariant> = round
+        .variants
+        .iter()
+        .filter(|variant| is_idea(&variant.variant) && !has_lost(&variant.variant))
+        .filter(|variant| !is_waiting(variant) && check_variant(campaign, flag, variant).is_ok())
+        .cloned()
+        .collect();
+    ideas.append(&mut campaign.ideas);
+    campaign.ideas = ideas;
+}
+
 pub(super) fn require_state(campaign: &Campaign, wanted: Status) -> Result<(), Refusal> {
     if campaign.state() == wanted {
         return Ok(());
@@ -496,6 +534,12 @@ impl State {
             self.replace_champion(environment, campaign, default);
         }
 
+        if self.feature_level() >= levels::ADDED_IDEAS
+            && let Some(flag) = self.campaign_flag(environment, campaign)
+        {
+            return_ideas(campaign, flag);
+        }
+
         // The flag may have changed so that the proposal can never start.
         if campaign
             .proposal
@@ -523,8 +567,8 @@ impl State {
     ) {
         campaign.set_state(Status::Paused);
         campaign.status = reason.chars().take(MAX_REASON_CHARACTERS).collect();
-        let lower = |level: AutonomyLevel| level.min(AutonomyLevel::A2Recommend);
-        self.update_growth(ctx, &key(environment, &campaign.flag), lower, effects);
+        let most = AutonomyLevel::A2Recommend;
+        self.lower_growth(ctx, environment, campaign, most, effects);
     }
 
     pub(super) fn stop_campaign(
@@ -539,12 +583,33 @@ impl State {
         campaign.status = reason;
         campaign.proposal = None;
         let previous = campaign.previous_autonomy();
-        self.update_growth(
-            ctx,
-            &key(environment, &campaign.flag),
-            |level| level.min(previous),
-            effects,
-        );
+        self.lower_growth(ctx, environment, campaign, previous, effects);
+    }
+
+    /// Takes back the campaign's level. Another experiment with a level of its own keeps it, and gives back the lower one.
+    fn lower_growth(
+        &mut self,
+        ctx: &Context,
+        environment: &str,
+        campaign: &Campaign,
+        most: AutonomyLevel,
+        effects: &mut Vec<Effect>,
+    ) {
+        let flag = key(environment, &campaign.flag);
+        let other = self
+            .flags
+            .get(&flag)
+            .filter(|record| self.is_lent(record, campaign))
+            .map(|record| record.experiment);
+
+        if let Some(number) = other
+            && let Some(experiment) = self.experiment_mut(number)
+            && experiment.growth_before != 0
+        {
+            experiment.growth_before = experiment.growth_before.min(most as i32);
+            return;
+        }
+        self.update_growth(ctx, &flag, |level| level.min(most), effects);
     }
 
     /// Changes a flag's growth autonomy and returns the earlier level.

@@ -110,6 +110,7 @@ impl State {
             now_ms: self.clock.now_ms(),
             principal: author.clone(),
             owner: None,
+            is_scheduled: false,
         };
         self.check_level(command)?;
         if self.may_only_request(author, command) {
@@ -189,7 +190,11 @@ impl State {
             needs_approval,
             request_approval: given.request_approval || rejected.is_some(),
             awaited_teams: if rests_on_approval(&record) {
-                self.awaited_teams(&record, &given)
+                let authored = ChangeRequest {
+                    author: Some(ctx.principal.clone()),
+                    ..given.clone()
+                };
+                self.awaited_teams(&record, &authored)
             } else {
                 Vec::new()
             },
@@ -431,6 +436,7 @@ impl State {
             now_ms: self.clock.now_ms(),
             principal: Principal::default(),
             owner: None,
+            is_scheduled: false,
         };
         self.run_change(&ctx, &mut record, &mut request, &mut Vec::new())
             .err()
@@ -480,7 +486,7 @@ impl State {
                     &step.flag,
                 ));
 
-                if let Some(command) = entry.command.as_mut().filter(|_| is_pinned) {
+                if is_pinned && let Some(command) = entry.command.as_mut() {
                     self.over_new_labels(environment, step, command);
                 }
                 commands.extend(entry.command.map(|command| (command, entry.title, step)));
@@ -529,8 +535,11 @@ impl State {
         for (command, title, step) in &commands {
             let mut about = self.about(&author, command, title.clone());
 
-            // A segment's edit makes no version of its flags, so only this record can give them the reason.
-            if matches!(command, C::SetSegment(_) | C::UpdateSegmentUnits(_)) {
+            // These edits make no version of their flags, so only this record can give them the reason.
+            if matches!(
+                command,
+                C::SetSegment(_) | C::UpdateSegmentUnits(_) | C::SetEnvironment(_)
+            ) {
                 about.reason = featureops_proto::internal::audit::kept_reason(&request.reason);
             }
             let first_effect = effects.len();
@@ -662,8 +671,10 @@ impl State {
         update
             .add
             .retain(|user| self.erased_ms(environment, *user) < created_ms);
-        if let Some(review) = request.review.as_mut().filter(|_| update.add.len() < asked) {
-            let skipped = asked - update.add.len();
+        let skipped = asked - update.add.len();
+        if skipped > 0
+            && let Some(review) = request.review.as_mut()
+        {
             review.warnings.push(format!(
                 "Erased {when}, and therefore not added: {skipped} of {asked}."
             ));
@@ -729,11 +740,11 @@ impl State {
         if !is_full && self.stored_count::<ChangeRecord>() < ChangeRecord::MAX_RECORDS {
             return Ok(());
         }
-        let most = counts
-            .values()
-            .copied()
-            .max()
-            .filter(|_| has_pools && is_protected);
+        let most = if has_pools && is_protected {
+            counts.values().copied().max()
+        } else {
+            None
+        };
 
         let is_candidate = |record_environment: &str| match is_full {
             true => counts

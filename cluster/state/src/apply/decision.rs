@@ -49,10 +49,8 @@ impl State {
         let Some(decision) = &c.decision else {
             return invalid("decision", "", "missing");
         };
-        if let Some(guard) = decision
-            .guard
-            .as_ref()
-            .filter(|_| self.feature_level() >= crate::guards::LEVEL)
+        if self.feature_level() >= crate::guards::LEVEL
+            && let Some(guard) = decision.guard.as_ref()
         {
             return self.submit_guard_decision(ctx, decision, guard, effects);
         }
@@ -169,7 +167,7 @@ impl State {
 
         check_reserved_shares(record, &definition, decision, class, &runs)?;
 
-        let level = self.effective_level(&flag, class);
+        let level = self.deciding_level(&flag, class);
         let approval = self.check_ramp(record, decision)? || decision.needs_approval;
         let is_automatic = match decision.action() {
             Action::Promote => self.is_confirmed(record, &decision.variant),
@@ -205,7 +203,9 @@ impl State {
         };
 
         let growth = class != ActionClass::Trip && status != Status::Shadow;
-        if let Some((code, until)) = self.growth_held(&flag).filter(|_| growth) {
+        if let Some((code, until)) = self.growth_held(&flag)
+            && growth
+        {
             let message = format!("growth is held off until {until} ms of log time");
             return refuse(code, "decision", &decision.experiment, message);
         }
@@ -347,6 +347,21 @@ impl State {
         number
     }
 
+    /// Whether the kill switch would give an experiment's harmful variant to users who did not have it before the experiment.
+    fn trip_would_spread(&self, flag: &Key, experiment: u32, harmful: &str) -> bool {
+        let definition = self
+            .flags
+            .get(flag)
+            .filter(|record| experiment != 0 && record.experiment == experiment)
+            .and_then(|record| record.definition.as_ref());
+
+        self.feature_level() >= levels::LASTING_GUARDS
+            && definition.is_some_and(|definition| {
+                definition.safe_variant.as_deref() == Some(harmful)
+                    && definition.default_variant() != harmful
+            })
+    }
+
     /// Executes a stored decision.
     pub(super) fn carry_out(
         &mut self,
@@ -397,7 +412,10 @@ impl State {
                 effects.push(flag_changed(flag));
             }
             Action::Trip => {
-                if !self.undo_for_alarm(ctx, flag, number, effects) {
+                if self.trip_would_spread(flag, experiment, &variant) {
+                    self.end_experiment(ctx, experiment, flag, None, effects);
+                    effects.push(Effect::ExperimentChanged { number: experiment });
+                } else if !self.undo_for_alarm(ctx, flag, number, effects) {
                     self.trip(ctx, flag, &reason, &name, effects);
                 }
                 if let Some(optimizer) = self.optimizer_mut(experiment) {
@@ -486,6 +504,24 @@ impl State {
                     proposal.guard.is_some() || proposal.action() == Action::Trip
                 });
             if !protects {
+                self.resolve(ctx, number, Status::Superseded, "", effects);
+            }
+        }
+    }
+
+    /// Marks this flag's waiting proposals as outdated, except the rollbacks of alarms and experiments, which only a
+    /// person may turn down. The guard keeps its evidence, and proposes again for the new shares.
+    pub(super) fn supersede_for_agent(
+        &mut self,
+        ctx: &Context,
+        flag: &Key,
+        effects: &mut Vec<Effect>,
+    ) {
+        for number in self.decisions.proposed(flag) {
+            let stays = self.decisions.get(number).is_some_and(|(_, proposal)| {
+                proposal.guard.is_none() && proposal.action() == Action::Trip
+            });
+            if !stays {
                 self.resolve(ctx, number, Status::Superseded, "", effects);
             }
         }

@@ -8,6 +8,7 @@ use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, OwnerStamp, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
+use featureops_proto::v1::rollout::State as RolloutState;
 use featureops_proto::v1::{
     AutonomyLevel, Decision, Flag, FlagVersionRecord, GuardAction, GuardDecision, GuardProgress,
     GuardTurn, Inverse, Rule,
@@ -15,7 +16,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name};
 use prost::Message as _;
 
-use super::{Context, Outcome, fenced, flag_changed, invalid, refuse, tripped};
+use super::{Context, Outcome, fenced, flag_changed, invalid, refuse, tripped, wrong_state};
 use crate::State;
 use crate::effect::Effect;
 use crate::experiments::allocation::{BUCKETS, move_exactly};
@@ -222,9 +223,11 @@ impl State {
         }
 
         let step = self.check_advance(flag)?;
-        let before = self
-            .flag(&flag.0, &flag.1)
-            .filter(|_| step.definition.is_some());
+        let before = if step.definition.is_some() {
+            self.flag(&flag.0, &flag.1)
+        } else {
+            None
+        };
         let mut stored = Decision {
             action: Action::Reallocate.into(),
             status: Status::Applied.into(),
@@ -433,10 +436,7 @@ impl State {
             Hold::Begins(ramps) => {
                 progress.held_ms = ctx.now_ms;
                 progress.hold_until_ms = ctx.now_ms.saturating_add(UNTIL_RELEASED_MS);
-                progress
-                    .paused_ramps
-                    .retain(|old| ramps.iter().all(|new| new.id != old.id));
-                progress.paused_ramps.extend(ramps);
+                super::guard_hold::keep_paused(progress, ramps);
             }
             Hold::Ends => super::guard_hold::end(progress),
         }
@@ -444,12 +444,10 @@ impl State {
         if step.action == GuardAction::StepDown {
             progress.step_down_ms.insert(variant, ctx.now_ms);
         }
-        let changed = record
-            .definition
-            .as_ref()
-            .filter(|_| step.definition.is_some());
-
-        let rules_before = changed.map(|old| old.rules.clone()).unwrap_or_default();
+        let rules_before = match &record.definition {
+            Some(old) if step.definition.is_some() => old.rules.clone(),
+            _ => Vec::new(),
+        };
         let change = if step.definition.is_some() {
             Change::Set
         } else {
@@ -468,11 +466,12 @@ impl State {
             return self.carry_out(ctx, &flag, plan.experiment, number, Vec::new(), effects);
         }
 
-        let experiment = self
-            .experiments
-            .get(&plan.experiment)
-            .filter(|_| step.action > GuardAction::Hold);
-
+        let moves_traffic = step.action > GuardAction::Hold;
+        let experiment = if moves_traffic {
+            self.experiments.get(&plan.experiment)
+        } else {
+            None
+        };
         let runs = experiment
             .map(|record| record.runs.clone())
             .unwrap_or_default();
@@ -497,12 +496,10 @@ impl State {
             decision.guard.get_or_insert_default().rules_before = rules_before;
         }
 
-        for older in self
-            .decisions
-            .proposed(&flag)
-            .into_iter()
-            .filter(|_| step.action != GuardAction::Unspecified)
-        {
+        if step.action == GuardAction::Unspecified {
+            return;
+        }
+        for older in self.decisions.proposed(&flag) {
             if self
                 .decisions
                 .get(older)
@@ -613,6 +610,21 @@ impl State {
         let Some(record) = self.flags.get(flag).cloned() else {
             return Ok(());
         };
+
+        // The advance that completes a rollout changes no rule.
+        let has_completed = record
+            .rollout
+            .as_ref()
+            .is_some_and(|rollout| rollout.state() == RolloutState::Completed);
+        let is_of_completed_rollout = decision
+            .guard
+            .as_ref()
+            .is_some_and(|guard| guard.advance && (has_completed || guard.rules_before.is_empty()));
+        if is_of_completed_rollout && self.feature_level() >= levels::SINGLE_REVERTS {
+            let message = "a completed rollout cannot run again; lower the flag's share by hand, or turn on its kill switch";
+            return wrong_state("decision", &decision.name, message);
+        }
+
         if !self.is_still_in_force(flag, decision) {
             return stale(
                 decision,
@@ -637,10 +649,8 @@ impl State {
             .map(|inverse| inverse.runs.clone())
             .unwrap_or_default();
 
-        if let Some(experiment) = self
-            .experiments
-            .get(&record.experiment)
-            .filter(|_| !runs.is_empty())
+        if !runs.is_empty()
+            && let Some(experiment) = self.experiments.get(&record.experiment)
         {
             let mut wanted = ExperimentRecord::clone(experiment);
             exclusions::lift(&mut wanted, &decision.name);
@@ -667,7 +677,9 @@ impl State {
             .unwrap_or_default();
 
         let mut change = Change::Other(ChangeKind::RevertDecision.as_str());
-        if let Some(current) = record.definition.as_ref().filter(|_| !rules.is_empty()) {
+        if !rules.is_empty()
+            && let Some(current) = record.definition.as_ref()
+        {
             self.define_with_maps(
                 flag,
                 Some(Flag {

@@ -31,7 +31,7 @@ impl State {
     }
 
     /// Whether a guardrail has paused a flag's traffic increases, or has taken its rollout back.
-    pub(super) fn is_paused_by_guardrail(&self, flag: &Key) -> bool {
+    pub(crate) fn is_paused_by_guardrail(&self, flag: &Key) -> bool {
         let Some(record) = self.flags.get(flag) else {
             return false;
         };
@@ -67,6 +67,7 @@ impl State {
             .get(flag)
             .and_then(|record| record.guard.as_ref());
         if ctx.is_human()
+            && !ctx.is_scheduled
             && progress.is_some_and(|progress| progress.pause_binds_agents)
             && let Some(record) = self.flag_mut(flag)
         {

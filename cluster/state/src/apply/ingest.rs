@@ -233,6 +233,9 @@ impl State {
             );
         }
 
+        if self.resumes_after_restore(batch) {
+            return Admission::New;
+        }
         self.producers
             .admit(&batch.producer, batch.sequence, batch.content_hash)
     }
@@ -359,10 +362,8 @@ impl State {
                     Some(event),
                 );
 
-                if let Some(ledger) = self
-                    .ledgers
-                    .get_mut(&event.experiment)
-                    .filter(|_| unit == event.unit_hash)
+                if unit == event.unit_hash
+                    && let Some(ledger) = self.ledgers.get_mut(&event.experiment)
                 {
                     ledger.sample.describe(unit, &event.dimensions);
                     ledger.log_context(event);
@@ -375,7 +376,7 @@ impl State {
         }
     }
 
-    fn unit_of_exposure(&self, units: Units, event: &ExposureFact) -> u64 {
+    pub(super) fn unit_of_exposure(&self, units: Units, event: &ExposureFact) -> u64 {
         let user = event.unit_hash;
         let anonymous = event.anonymous_hash;
         let Some(ledger) = self.ledgers.get(&event.experiment) else {
@@ -391,7 +392,7 @@ impl State {
             .unwrap_or(if is_thinned { anonymous } else { user })
     }
 
-    fn link_exposure(
+    pub(super) fn link_exposure(
         &mut self,
         environment: &str,
         units: Units,
@@ -595,8 +596,10 @@ impl State {
 
             // What an event names itself decides before any link, and was tried when it arrived.
             let is_due = match units {
-                Units::Attribute(_) if held.group != 0 => has_enrolled && held.group == unit,
-                Units::Attribute(_) => !has_enrolled,
+                Units::Attribute(attribute) => match held.account(attribute) {
+                    Some(account) => has_enrolled && account == unit,
+                    None => !has_enrolled,
+                },
                 Units::Links if held.anonymous != 0 && is_enrolled(held.anonymous) => {
                     held.anonymous == unit
                 }

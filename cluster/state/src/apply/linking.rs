@@ -3,6 +3,7 @@
 //! A link always points at an enrolled unit, so an event counts at most once even if links form a chain or a cycle. A link
 //! that arrives before either of its ids is enrolled is remembered in [`crate::events::sign_ins`], and applied when one is.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_proto::internal::ids::Ids;
@@ -95,11 +96,30 @@ impl State {
         if batch.message_ids.is_empty() {
             return;
         }
+
+        // An event from the future counts nowhere, so its sender may correct its time.
+        let exposures = batch
+            .exposures
+            .iter()
+            .map(|event| (event.index, event.minute));
+        let outcomes = batch
+            .outcomes
+            .iter()
+            .map(|event| (event.index, event.minute));
+        let early: BTreeSet<u32> = exposures
+            .chain(outcomes)
+            .filter(|(_, minute)| {
+                self.timed(*minute, 0) == Err(Verdict::Early) && self.unifies_ids()
+            })
+            .map(|(index, _)| index)
+            .collect();
+
         let mut repeated = Vec::new();
         for (index, id) in (0u32..).zip(&batch.message_ids).filter(|(_, id)| **id != 0) {
             let key = scoped(&batch.environment, *id);
             match self.message_ids.get(key) {
                 Some(()) => repeated.push(index),
+                None if early.contains(&index) => {}
                 None => self.message_ids.insert(key, ()),
             }
         }
@@ -182,6 +202,10 @@ impl State {
             .arms
             .iter()
             .position(|arm| arm.variant == design.shipped_variant);
+        let arm = match shipped {
+            Some(arm) if held.holdout.is_empty() => arm as u32,
+            _ => 0,
+        };
 
         let time_ms = Some(held.time_ms)
             .filter(|ms| *ms != 0)
@@ -194,7 +218,7 @@ impl State {
         };
 
         self.note_identity(|| HistoryIdentity {
-            arm: shipped.filter(|_| held.holdout.is_empty()).unwrap_or(0) as u32,
+            arm,
             time_ms,
             attributes: held.attributes.clone(),
             holdout: held.holdout.clone(),
@@ -232,7 +256,10 @@ impl State {
     /// Applies the sign-ins that arrived before an id had a unit, and then those of each id that they give one.
     pub(super) fn follow_sign_ins(&mut self, number: u32, id: u64) {
         let has_sign_ins = self.unifies_ids() && !self.devices.is_empty();
-        let record = self.experiments.get(&number).filter(|_| has_sign_ins);
+        if !has_sign_ins {
+            return;
+        }
+        let record = self.experiments.get(&number);
         let Some(record) = record.filter(|record| has_phases(record)).map(Arc::clone) else {
             return;
         };

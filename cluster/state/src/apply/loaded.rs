@@ -88,7 +88,7 @@ impl State {
         .map(drop)
     }
 
-    /// Drops a load's rows from before their user's erasure.
+    /// Drops a load's rows from before the erasure of their user or their account.
     pub(super) fn drop_erased_rows(&self, batch: &mut Batch) {
         let Some(log) = batch
             .events
@@ -116,10 +116,20 @@ impl State {
             .map(|exposure| (exposure.index, exposure.unit_hash))
             .collect();
         erased.extend(events.map(|(index, user)| (index, *user)));
-        erased.sort_unstable();
         batch
             .links
             .retain(|link| erased.iter().all(|(_, user)| *user != link.user_hash));
+
+        if self.unifies_ids() {
+            let accounts = batch.groups.iter().filter(|group| {
+                let user = log.users.get(group.index as usize);
+                user.is_some_and(|user| *user != 0) && is_erased(group.hash, time_of(group.index))
+            });
+            erased.extend(accounts.map(|group| (group.index, group.hash)));
+        }
+
+        erased.sort_unstable();
+        erased.dedup_by_key(|(index, _)| *index);
         for (index, _) in &erased {
             batch
                 .message_ids
@@ -136,7 +146,8 @@ impl State {
     }
 
     /// An exposure of an experiment that another system assigned. A replacing load's id stands in the place of the phase
-    /// until its commit, and only an exposure that was not loaded has an allocation's version.
+    /// until its commit, and only an exposure that was not loaded has an allocation's version. From feature level 10, the
+    /// version of its link is 1 if it was loaded, and else 2.
     pub(super) fn external_exposure(&mut self, batch: &Batch, event: &ExposureFact) -> Verdict {
         let (is_load, load) = batch
             .events
@@ -152,8 +163,14 @@ impl State {
                 };
 
                 let mut exposure = identity(&timed, load.max(1), u32::from(!is_load));
-                if let Some(link) = self.external_link(event) {
+                if let Some(mut link) = self.external_link(event) {
                     exposure.unit_hash = link.unit_hash;
+                    if self.unifies_ids() {
+                        // The link is dated like its exposure, and is replaced with it.
+                        link.time_ms = exposure.time_ms;
+                        link.phase = exposure.phase;
+                        link.allocation_version = exposure.allocation_version + 1;
+                    }
                     self.journal.push(link);
                 }
 
@@ -223,7 +240,7 @@ impl State {
             ledger.enrolled_unit(ids).is_some()
         });
 
-        if self.feature_level() < REPLACING_LEVEL || !is_in_phase || is_enrolled {
+        if self.feature_level() < REPLACING_LEVEL || !is_in_phase {
             return Verdict::NotRunning;
         }
         let phase = self.history_phase(record.number);
@@ -243,12 +260,31 @@ impl State {
                     && !has_gap()
             });
 
-        // An account's users would need links, which only the ledger makes.
-        if event.is_uncertain
-            || !is_open
-            || !self.records_history()
-            || matches!(Units::of(record), Units::Attribute(_))
-        {
+        let units = Units::of(record);
+        let counts = !event.is_uncertain
+            && is_open
+            && self.records_history()
+            && !matches!(units, Units::Attribute(_));
+
+        // Only a ledger follows sign-ins. For a user whom it has, this exposure may still be the earliest.
+        let ledger = self.ledgers.get(&record.number);
+        if counts && self.unifies_ids() && ledger.is_some_and(|ledger| !ledger.released) {
+            let verdict = self.expose(
+                record.number,
+                event.arm as u8,
+                record.generations.len() as u8,
+                self.unit_of_exposure(units, event),
+                event.minute,
+                Some(event),
+            );
+            self.link_exposure(&record.environment, units, event, verdict);
+            return verdict;
+        }
+
+        if is_enrolled {
+            return Verdict::NotRunning;
+        }
+        if !counts {
             return Verdict::AfterStop;
         }
 

@@ -60,6 +60,7 @@ mod team_approval;
 mod tick;
 mod token;
 mod token_rotation;
+mod told_dependents;
 mod trip;
 mod unit;
 
@@ -90,6 +91,8 @@ pub struct Context {
     pub principal: Principal,
     /// Present on an owner's command.
     pub owner: Option<OwnerStamp>,
+    /// A schedule writes in its author's name, who did not know what guardrails would see. From feature level 10.
+    pub is_scheduled: bool,
 }
 
 impl Context {
@@ -315,6 +318,7 @@ impl State {
             },
             principal: command.principal.clone(),
             owner: command.owner,
+            is_scheduled: false,
         };
 
         if command.request_id.len() > MAX_REQUEST_ID_BYTES {
@@ -364,7 +368,8 @@ impl State {
         };
 
         let is_mismatch = code == ErrorCode::EtagMismatch.as_str();
-        if let Some(mut about) = about.filter(|_| !(is_announced && code.is_empty())) {
+        let is_announced_success = is_announced && code.is_empty();
+        if !is_announced_success && let Some(mut about) = about {
             about.flags.extend(crate::access::concerns::changed_flags(
                 effects.get(first_effect..).unwrap_or_default(),
             ));

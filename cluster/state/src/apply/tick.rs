@@ -53,6 +53,7 @@ impl State {
                 verified: true,
             },
             owner: None,
+            is_scheduled: false,
         };
 
         let [ctx, guard, stores] = ["clock", "guard", "stores"].map(system);
@@ -75,6 +76,7 @@ impl State {
         self.producers.sweep(now_ms);
         self.expire_stored(before);
         self.hold_after_outage(&guard, before, effects);
+        self.hold_ramps_for_rollbacks(&guard, effects);
         self.freeze_ramps(&ctx, effects);
         if before / 60_000 != now_ms / 60_000 {
             self.trim_stores(&stores, effects);
@@ -175,6 +177,10 @@ impl State {
             .definition
             .as_ref()
             .map(|definition| key(&record.environment, &definition.flag));
-        paced || flag.is_some_and(|flag| self.growth_held(&flag).is_some())
+        let has_backlog = || {
+            self.kafka_backlog_since_ms(&record.environment).is_some()
+                || self.lacks_relayed_events(record)
+        };
+        paced || has_backlog() || flag.is_some_and(|flag| self.growth_held(&flag).is_some())
     }
 }

@@ -4,6 +4,7 @@
 //! move someone. It stays silent about a change that can only let more users in, such as a narrower rule or a wider audience.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use featureops_proto::internal::value::string_of;
@@ -12,13 +13,17 @@ use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Allocation, Condition, Flag, Prerequisite, Rule, SegmentClause};
 
-use super::Mover;
 use super::flags::live;
+use super::{Kind, Mover};
 use crate::State;
-use crate::experiments::allocation::BUCKETS;
+use crate::experiments::allocation::{BUCKETS, runs_of};
+use crate::experiments::layers::share_of;
 use crate::flags::segments::Units;
-use crate::guards::shares;
+use crate::guards::{rollouts, shares};
 use crate::state::key;
+
+/// A time at which every ramp has its final share.
+const AFTER_RAMPS_MS: i64 = i64::MAX;
 
 /// What decides whether a user reaches the experiment of a flag.
 #[derive(Debug)]
@@ -52,11 +57,36 @@ impl Members {
 }
 
 /// The users for whom these conditions are the first that hold, and the share of them that passes, in basis points.
-#[derive(Debug, Clone, Copy, PartialEq)]
+#[derive(Debug, Clone, PartialEq)]
 struct Band<'a> {
     rule: &'a str,
     conditions: &'a [Condition],
     passing: u32,
+    draw: Draw<'a>,
+    /// The buckets that pass, in order, if a split or a ramp decides.
+    buckets: Vec<Range<u32>>,
+}
+
+/// What picks the users who pass, where only some do. Another draw picks others, even at the same share.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Draw<'a> {
+    /// A hash of this attribute, or of the targeting key if it is empty.
+    Split(&'a str),
+    /// Another product's hash: its function, its seed and its attributes.
+    Imported(i32, &'a str, &'a [String]),
+    Experiment(u32),
+}
+
+impl<'a> Draw<'a> {
+    fn of(rule: &'a Rule) -> Self {
+        let Some(Serve::Split(split)) = &rule.serve else {
+            return Self::Split("");
+        };
+        match &split.hashing {
+            Some(hashing) => Self::Imported(hashing.function, &hashing.seed, &hashing.attributes),
+            None => Self::Split(&split.attribute),
+        }
+    }
 }
 
 impl Band<'_> {
@@ -65,6 +95,35 @@ impl Band<'_> {
             rule: "",
             conditions: &[],
             passing,
+            draw: Draw::Split(""),
+            buckets: Vec::new(),
+        }
+    }
+
+    /// Whether a user who passed in `source` can fail here.
+    fn can_lose(&self, source: &Band<'_>) -> bool {
+        let is_kept = |old: &Range<u32>| {
+            let mut kept = self.buckets.iter();
+            kept.any(|new| new.start <= old.start && old.end <= new.end)
+        };
+        let keeps_users = source.draw == self.draw && source.buckets.iter().all(is_kept);
+        let is_redrawn = source.passing > 0 && self.passing < BUCKETS && !keeps_users;
+        source.passing > self.passing || is_redrawn
+    }
+}
+
+/// A required flag whose ramp or rollout takes users from a wanted variant.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Fading {
+    flag: String,
+    by_rollout: bool,
+}
+
+impl Fading {
+    pub fn into_kind(self) -> Kind {
+        Kind::RampAhead {
+            flag: self.flag,
+            by_rollout: self.by_rollout,
         }
     }
 }
@@ -77,14 +136,18 @@ struct Shift {
 }
 
 impl Audience {
-    pub fn of(state: &State, flag: &Arc<FlagRecord>) -> Self {
+    /// `instead` takes the place of the stored record of a flag that this one requires.
+    pub fn of(state: &State, flag: &Arc<FlagRecord>, instead: Option<&Arc<FlagRecord>>) -> Self {
         let environment = flag.environment.as_str();
         let mut required = BTreeMap::new();
         let mut waiting = Vec::from_iter(prerequisites(flag));
         while let Some(prerequisite) = waiting.pop() {
             if !required.contains_key(&prerequisite.flag)
-                && let Some(record) = state.flags.get(&key(environment, &prerequisite.flag))
+                && let Some(stored) = state.flags.get(&key(environment, &prerequisite.flag))
             {
+                let record = instead
+                    .filter(|other| other.flag == stored.flag)
+                    .unwrap_or(stored);
                 waiting.extend(prerequisites(record));
                 let found = Required {
                     record: Arc::clone(record),
@@ -135,6 +198,7 @@ impl Audience {
         }
         movers.extend(self.losing_segments(before, &bands, shifts));
         movers.extend(stricter_prerequisites(old, new));
+        movers.extend((old.for_clients && !new.for_clients).then_some(Mover::Clients));
 
         let others = self.required.values().map(|other| &other.record);
         for wanted in others
@@ -151,6 +215,45 @@ impl Audience {
             }
         }
         distinct
+    }
+
+    /// The required flags whose rollouts, or whose ramps by this time, can take users from the experiment.
+    pub fn ramping_out(&self, until_ms: i64) -> BTreeSet<Fading> {
+        self.fading(until_ms, |now, then| !losing_bands(now, then).is_empty())
+    }
+
+    /// Those of them that leave nobody a wanted variant.
+    pub fn phasing_out(&self, until_ms: i64) -> BTreeSet<Fading> {
+        self.fading(until_ms, |now, then| {
+            now.iter().any(|band| band.passing > 0) && then.iter().all(|band| band.passing == 0)
+        })
+    }
+
+    /// `loses` compares the present bands of a required flag with those that its rollout and its ramps lead to.
+    fn fading(
+        &self,
+        until_ms: i64,
+        loses: impl Fn(&[Band<'_>], &[Band<'_>]) -> bool,
+    ) -> BTreeSet<Fading> {
+        let fades = |wanted: &Prerequisite| {
+            let required = self.required.get(&wanted.flag)?;
+            let rolled_out = required.rolled_out();
+            let last = rolled_out.as_ref().unwrap_or(required);
+            let now = required.bands(&wanted.variants, self.now_ms);
+            let then = last.bands(&wanted.variants, until_ms);
+
+            loses(&now, &then).then(|| Fading {
+                flag: wanted.flag.clone(),
+                by_rollout: rolled_out.is_some(),
+            })
+        };
+
+        let others = self.required.values().map(|other| &other.record);
+        others
+            .chain([&self.flag])
+            .flat_map(|record| prerequisites(record))
+            .filter_map(fades)
+            .collect()
     }
 
     /// What can make a user fail a prerequisite who met it before.
@@ -175,8 +278,15 @@ impl Audience {
                         && (new.targeting.is_empty() || new.disabled && !old.disabled))
                     || stricter_prerequisites(old, new).next().is_some()
             });
-        let loses = !losing_bands(&old.bands(&wanted.variants, self.now_ms), &bands).is_empty();
-        if has_new_logic || loses {
+        let loses = |old_ms: i64, new_ms: i64| {
+            let old_bands = old.bands(&wanted.variants, old_ms);
+            !losing_bands(&old_bands, &new.bands(&wanted.variants, new_ms)).is_empty()
+        };
+
+        // A ramp takes its users later. That is news only if the flag would otherwise have kept them.
+        let loses_later =
+            loses(self.now_ms, AFTER_RAMPS_MS) && loses(AFTER_RAMPS_MS, AFTER_RAMPS_MS);
+        if has_new_logic || loses(self.now_ms, self.now_ms) || loses_later {
             movers.push(Mover::Prerequisite(wanted.flag.clone()));
         }
         movers
@@ -254,6 +364,19 @@ impl Audience {
 }
 
 impl Required {
+    /// The flag at the last stage of its rollout, if it has one that was not undone.
+    fn rolled_out(&self) -> Option<Self> {
+        let rollout = rollouts::active(&self.record).filter(|rollout| rollout.undone.is_none())?;
+        let share = rollout.stages.last()?.basis_points;
+        let mut record = FlagRecord::clone(&self.record);
+        record.definition = Some(rollouts::at_share(live(&self.record)?, rollout, share).ok()?);
+
+        Some(Self {
+            record: Arc::new(record),
+            allocation: self.allocation.clone(),
+        })
+    }
+
     /// A user passes by getting one of the wanted variants.
     fn bands(&self, wanted: &[String], now_ms: i64) -> Vec<Band<'_>> {
         let is_wanted = |variant: &str| wanted.iter().any(|name| name == variant);
@@ -272,29 +395,75 @@ impl Required {
         }
 
         let by_rule = |rule: &Rule| match &rule.serve {
-            Some(Serve::Variant(variant)) => all_if_wanted(variant),
-            _ => shares::weights(flag, rule, "", now_ms)
-                .iter()
-                .filter(|part| is_wanted(&part.variant))
-                .fold(0_u32, |sum, part| {
-                    sum.saturating_add(part.weight_basis_points)
-                }),
+            Some(Serve::Variant(variant)) => (all_if_wanted(variant), Vec::new()),
+            _ => {
+                let buckets = wanted_buckets(flag, rule, wanted, now_ms);
+                let passing: u32 = buckets.iter().map(|range| range.end - range.start).sum();
+                (passing, buckets)
+            }
         };
-        let rest = match &self.allocation {
-            Some(allocation) => allocation
-                .variants
-                .iter()
-                .zip(&allocation.weights_basis_points)
-                .filter(|(variant, _)| is_wanted(variant))
-                .map(|(_, weight)| *weight)
-                .sum(),
-            None => all_if_wanted(flag.default_variant()),
+        let by_default = all_if_wanted(flag.default_variant());
+        let Some(allocation) = &self.allocation else {
+            return bands(flag, by_rule, Band::everyone(by_default));
+        };
+
+        let of_enrolled: u32 = allocation
+            .variants
+            .iter()
+            .zip(&allocation.weights_basis_points)
+            .filter(|(variant, _)| is_wanted(variant))
+            .map(|(_, weight)| *weight)
+            .sum();
+        let enrolled = enrolled_share(allocation);
+        let passing = (of_enrolled * enrolled + by_default * (BUCKETS - enrolled)) / BUCKETS;
+        let rest = Band {
+            draw: Draw::Experiment(allocation.experiment_number),
+            ..Band::everyone(passing)
         };
         bands(flag, by_rule, rest)
     }
 }
 
-fn prerequisites(record: &FlagRecord) -> impl Iterator<Item = &Prerequisite> {
+/// The buckets in which a split, or a ramp at this time, serves a wanted variant. Neighboring ranges are joined.
+fn wanted_buckets(flag: &Flag, rule: &Rule, wanted: &[String], now_ms: i64) -> Vec<Range<u32>> {
+    let weights = shares::weights(flag, rule, "", now_ms);
+    let runs = match &rule.serve {
+        Some(Serve::Split(split)) if !split.runs.is_empty() => split.runs.clone(),
+        _ => {
+            let lengths = weights.iter().map(|part| part.weight_basis_points);
+            runs_of(&Vec::from_iter(lengths))
+        }
+    };
+
+    let mut buckets: Vec<Range<u32>> = Vec::new();
+    let mut start = 0_u32;
+    for run in runs {
+        let end = start.saturating_add(run.length);
+        let served = weights.get(run.arm as usize);
+        if served.is_some_and(|part| wanted.contains(&part.variant)) {
+            match buckets.last_mut() {
+                Some(last) if last.end == start => last.end = end,
+                _ => buckets.push(start..end),
+            }
+        }
+        start = end;
+    }
+    buckets
+}
+
+/// The share of an audience that an experiment's layer and holdouts leave to it, in basis points.
+fn enrolled_share(allocation: &Allocation) -> u32 {
+    let of_layer = if allocation.layer.is_empty() {
+        BUCKETS
+    } else {
+        share_of(&allocation.slots).min(BUCKETS)
+    };
+    allocation.holdouts.iter().fold(of_layer, |share, holdout| {
+        share * BUCKETS.saturating_sub(holdout.basis_points) / BUCKETS
+    })
+}
+
+pub(super) fn prerequisites(record: &FlagRecord) -> impl Iterator<Item = &Prerequisite> {
     live(record)
         .into_iter()
         .flat_map(|flag| &flag.prerequisites)
@@ -315,27 +484,34 @@ fn stricter_prerequisites<'a>(old: &'a Flag, new: &'a Flag) -> impl Iterator<Ite
 
 /// A user passes by matching no rule.
 fn experiment_bands(flag: &Flag) -> Vec<Band<'_>> {
-    bands(flag, |_| 0, BUCKETS)
+    bands(flag, |_| (0, Vec::new()), Band::everyone(BUCKETS))
 }
 
 /// A flag's rules, and then the users whom none serves. The bands end with the first that has no conditions.
-fn bands(flag: &Flag, passing: impl Fn(&Rule) -> u32, rest: u32) -> Vec<Band<'_>> {
+fn bands<'a>(
+    flag: &'a Flag,
+    passing: impl Fn(&Rule) -> (u32, Vec<Range<u32>>),
+    rest: Band<'a>,
+) -> Vec<Band<'a>> {
     let mut bands = Vec::new();
     for rule in &flag.rules {
+        let (passing, buckets) = passing(rule);
         bands.push(Band {
             rule: &rule.id,
             conditions: &rule.conditions,
-            passing: passing(rule),
+            passing,
+            draw: Draw::of(rule),
+            buckets,
         });
         if rule.conditions.is_empty() {
             return bands;
         }
     }
-    bands.push(Band::everyone(rest));
+    bands.push(rest);
     bands
 }
 
-/// The new bands that a user can have come to from an old band in which more passed.
+/// The new bands that a user can have come to from an old band in which more or other users passed.
 fn losing_bands<'a>(old: &[Band<'_>], new: &[Band<'a>]) -> Vec<Band<'a>> {
     if old.len() == new.len() && old.iter().zip(new).all(|(old, new)| old == new) {
         return Vec::new();
@@ -352,12 +528,12 @@ fn losing_bands<'a>(old: &[Band<'_>], new: &[Band<'a>]) -> Vec<Band<'a>> {
 
     let loses = |position: usize, band: &Band<'_>| {
         let mut sources = old.iter().zip(&last_new).take(last_in(old, band) + 1);
-        sources.any(|(source, last)| source.passing > band.passing && position <= *last)
+        sources.any(|(source, last)| band.can_lose(source) && position <= *last)
     };
     new.iter()
         .enumerate()
         .filter(|(position, band)| loses(*position, band))
-        .map(|(_, band)| *band)
+        .map(|(_, band)| band.clone())
         .collect()
 }
 

@@ -4,15 +4,17 @@ use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::has_idle_prerequisites;
 use featureops_proto::log::{FlagRecord, MetricRecord};
+use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::rollout::State as Phase;
-use featureops_proto::v1::{AutonomyLevel, Flag};
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{AutonomyLevel, Flag, GuardRule};
 use featureops_proto::{Collection, Name};
 
-use super::picture::FlagPicture;
+use super::picture::{FlagPicture, Guardrails};
 use super::reach::Named;
-use super::{Finding, Kind};
+use super::{Finding, Kind, redrawn};
 use crate::State;
-use crate::guards::rollouts;
+use crate::guards::{rollouts, shares};
 
 /// `old` is absent for a flag that the write has created.
 pub(super) fn compare(
@@ -27,10 +29,15 @@ pub(super) fn compare(
     if let Some(old) = old {
         of_rollout = rollout(state, &old.record, record, named);
         of_flag.extend(guardrails(old, new));
-        of_flag.extend(safe_variant(old, new));
+        of_flag.extend(safe_variant(old, new, state.log_time_ms()));
         of_flag.extend(ended_pause(old, new, named));
+        of_flag.extend(dropped_rollback(old, new, named));
+        of_flag.extend(hidden_from_clients(old, new));
         of_flag.extend(released_holdouts(&old.record, record, named));
         of_flag.extend(removed_targeting(&old.record, record, named));
+        if let Some((before, after)) = live(&old.record).zip(live(record)) {
+            of_flag.extend(redrawn::compare(before, after));
+        }
     }
 
     let finding = |subject: String, kind: Kind| Finding {
@@ -62,6 +69,11 @@ pub(super) fn has_new_value(old: &FlagRecord, new: &FlagRecord, variant: &str) -
     old.zip(new).is_some_and(|(old, new)| old != new)
 }
 
+fn is_completed(record: &FlagRecord) -> bool {
+    let mut rollout = record.rollout.iter();
+    rollout.any(|rollout| rollout.state() == Phase::Completed)
+}
+
 fn is_rolled_back(record: &FlagRecord) -> bool {
     record.trip.is_some() || rollouts::is_undone(record)
 }
@@ -72,15 +84,11 @@ fn rollout(state: &State, old: &FlagRecord, new: &FlagRecord, named: Named) -> V
     };
     let continued = rollouts::active(new).filter(|after| after.start_time == before.start_time);
     let Some(after) = continued else {
-        let is_completed = new
-            .rollout
-            .iter()
-            .any(|after| after.state() == Phase::Completed);
-        return Vec::from_iter(
-            (!named.rollout && !is_completed).then_some(Kind::RolloutEnded {
+        return Vec::from_iter((!named.rollout && !is_completed(new)).then_some(
+            Kind::RolloutEnded {
                 basis_points: before.basis_points,
-            }),
-        );
+            },
+        ));
     };
 
     if is_rolled_back(old) && !is_rolled_back(new) {
@@ -114,7 +122,7 @@ fn rollout(state: &State, old: &FlagRecord, new: &FlagRecord, named: Named) -> V
 }
 
 /// Whether the same rollout, experiment or ramp is under way in both pictures. What ends takes its guardrails with it.
-fn goes_on(old: &FlagPicture, new: &FlagPicture) -> bool {
+pub(super) fn goes_on(old: &FlagPicture, new: &FlagPicture) -> bool {
     let [old_start, new_start] = [old, new]
         .map(|picture| rollouts::active(&picture.record).map(|rollout| rollout.start_time));
     old_start == new_start && old.record.experiment == new.record.experiment
@@ -136,6 +144,10 @@ fn guardrails(old: &FlagPicture, new: &FlagPicture) -> Vec<Kind> {
             Some(new_record) if is_redefined(old_record.as_deref(), new_record.as_deref()) => {
                 redefined.push(metric.clone());
             }
+            // A metric that was only completed gives its guardrails their direction.
+            Some(new_record) if new_record == old_record && loses_rule(before, after, metric) => {
+                redefined.push(metric.clone());
+            }
             Some(_) => {}
         }
     }
@@ -153,6 +165,45 @@ fn guardrails(old: &FlagPicture, new: &FlagPicture) -> Vec<Kind> {
     kinds
 }
 
+/// Whether a guardrail on the metric has no successor that compares the same. Another limit is no loss.
+fn loses_rule(before: &Guardrails, after: &Guardrails, metric: &str) -> bool {
+    let mut on_metric = before.rules.iter().filter(|(old, _)| old.metric == metric);
+    on_metric.any(|(old, old_denominator)| {
+        !after.rules.iter().any(|(new, new_denominator)| {
+            (&new.metric, &new.statistic, &new.per) == (&old.metric, &old.statistic, &old.per)
+                && new.higher_is_better() == old.higher_is_better()
+                && new.filters.iter().all(|part| old.filters.contains(part))
+                && keeps_options(old, new)
+                && !is_redefined(old_denominator.as_deref(), new_denominator.as_deref())
+        })
+    })
+}
+
+/// Whether the new guardrail still acts on the query, the statuses, the routes, the senders and the missing data of the old one.
+fn keeps_options(old: &GuardRule, new: &GuardRule) -> bool {
+    let [old_statuses, new_statuses] = [old, new].map(|rule| {
+        if rule.error_statuses.is_empty() {
+            vec!["5xx"]
+        } else {
+            Vec::from_iter(rule.error_statuses.iter().map(String::as_str))
+        }
+    });
+    let is_counted = |status: &str| {
+        new_statuses
+            .iter()
+            .any(|kept| match kept.strip_suffix("xx") {
+                Some(class) => status.starts_with(class),
+                None => *kept == status,
+            })
+    };
+
+    old.query == new.query
+        && old_statuses.into_iter().all(is_counted)
+        && (new.by_route || !old.by_route)
+        && (new.trust_browsers || !old.trust_browsers)
+        && (new.on_missing() == OnMissing::RollBack || old.on_missing() != OnMissing::RollBack)
+}
+
 /// Choosing a direction that was only assumed completes a definition.
 fn is_redefined(old: Option<&MetricRecord>, new: Option<&MetricRecord>) -> bool {
     let [old, new] = [old, new].map(|record| record?.definition.as_ref());
@@ -163,13 +214,25 @@ fn is_redefined(old: Option<&MetricRecord>, new: Option<&MetricRecord>) -> bool 
     })
 }
 
-fn safe_variant(old: &FlagPicture, new: &FlagPicture) -> Option<Kind> {
-    let before = live(&old.record)?.safe_variant.as_ref()?;
-    let after = live(&new.record)?.safe_variant.as_ref();
-    if after == Some(before) || new.guardrails.is_none() || !goes_on(old, new) {
+fn rollback_variant(picture: &FlagPicture) -> Option<&String> {
+    let safe = live(&picture.record)?.safe_variant.as_ref();
+    safe.or(picture.guardrails.as_ref()?.control.as_ref())
+}
+
+fn safe_variant(old: &FlagPicture, new: &FlagPicture, now_ms: i64) -> Option<Kind> {
+    let (before, after) = live(&old.record).zip(live(&new.record))?;
+    if old.guardrails.is_none() || new.guardrails.is_none() || !goes_on(old, new) {
         return None;
     }
+    if before.safe_variant.is_some() && after.safe_variant.is_none() {
+        return Some(Kind::SafeVariantLost { variant: None });
+    }
+    let safe = rollback_variant(new).filter(|safe| rollback_variant(old) != Some(*safe))?;
 
+    let of_ramps = after.rules.iter().filter_map(|rule| match &rule.serve {
+        Some(Serve::Ramp(ramp)) if shares::is_growing(rule, now_ms) => Some(&ramp.variant),
+        _ => None,
+    });
     let of_rollout = rollouts::active(&new.record).map(|rollout| &rollout.variant);
     let of_experiment = new
         .experiment
@@ -177,12 +240,12 @@ fn safe_variant(old: &FlagPicture, new: &FlagPicture) -> Option<Kind> {
         .flat_map(|experiment| &experiment.record.definition)
         .flat_map(|definition| definition.arms.iter().skip(1))
         .map(|arm| &arm.variant);
-    let mut under_test = of_rollout.into_iter().chain(of_experiment);
+    let mut under_test = of_rollout.into_iter().chain(of_experiment).chain(of_ramps);
 
-    after
-        .is_none_or(|safe| under_test.any(|variant| variant == safe))
+    under_test
+        .any(|variant| variant == safe)
         .then(|| Kind::SafeVariantLost {
-            variant: after.cloned(),
+            variant: Some(safe.clone()),
         })
 }
 
@@ -192,6 +255,29 @@ fn ended_pause(old: &FlagPicture, new: &FlagPicture, named: Named) -> Option<Kin
 
     (old.is_held && !new.is_held && is_served && goes_on(old, new) && !is_meant)
         .then_some(Kind::GuardrailPauseEnded)
+}
+
+/// A write that takes the variant away makes the proposal needless.
+fn dropped_rollback(old: &FlagPicture, new: &FlagPicture, named: Named) -> Option<Kind> {
+    let mut proposed = old.proposed_rollbacks.iter();
+    let decision = *proposed.find(|number| !new.proposed_rollbacks.contains(number))?;
+    let (before, after) = live(&old.record).zip(live(&new.record))?;
+
+    let is_given_up = (named.rollout || named.experiment || named.campaign)
+        && !goes_on(old, new)
+        && before.default_variant == after.default_variant
+        && !(rollouts::active(&old.record).is_some() && is_completed(&new.record));
+    let is_needless = after.disabled || is_rolled_back(&new.record) || is_given_up;
+    let is_meant = named.decision || named.kill_switch;
+
+    (!is_needless && !is_meant).then_some(Kind::RollbackDropped { decision })
+}
+
+/// An experiment reports this as users who move.
+fn hidden_from_clients(old: &FlagPicture, new: &FlagPicture) -> Option<Kind> {
+    let is_hidden = live(&old.record)?.for_clients && !live(&new.record)?.for_clients;
+    (is_hidden && new.guardrails.is_some() && new.experiment.is_none())
+        .then_some(Kind::HiddenFromClients)
 }
 
 fn released_holdouts(old: &FlagRecord, new: &FlagRecord, named: Named) -> Vec<Kind> {

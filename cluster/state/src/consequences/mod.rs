@@ -15,6 +15,7 @@ mod later;
 mod picture;
 mod reach;
 mod recent;
+mod redrawn;
 mod reverts;
 mod standings;
 
@@ -40,6 +41,8 @@ pub enum Mover {
     Holdout(String),
     /// A new split, where no new phase begins.
     Split,
+    /// Browsers and apps may no longer see the flag.
+    Clients,
 }
 
 /// What an unknown name was meant to stand for.
@@ -100,6 +103,12 @@ pub enum Kind {
     /// The protection level no longer lets guardrails act by themselves.
     GuardrailsDisarmed,
     GuardrailPauseEnded,
+    /// The decision of this number, which proposed to take traffic from a harmful variant, no longer waits for approval.
+    RollbackDropped {
+        decision: u64,
+    },
+    /// Browsers and apps may no longer see a flag with a rollout or a ramp.
+    HiddenFromClients,
     /// A rollback would serve this variant under test, or has no variant to serve.
     SafeVariantLost {
         variant: Option<String>,
@@ -133,6 +142,10 @@ pub enum Kind {
     TargetingRemoved {
         flag_version: u64,
     },
+    /// The rule with this id replaces a split, and gives its variants to other users.
+    SplitRedrawn {
+        rule: String,
+    },
     /// Users who fail a prerequisite get the variant `on` all the same.
     PrerequisitesIdle {
         on: String,
@@ -143,9 +156,21 @@ pub enum Kind {
         time_ms: i64,
         why: String,
     },
-    /// A freeze or a guardrail no longer holds a schedule that was due at this time, so it runs at once.
+    /// A freeze, a guardrail or a proposed rollback no longer holds a schedule that was due at this time, so it runs at once.
     ScheduleReleased {
         time_ms: i64,
+    },
+    /// A pending schedule of `flag` will change a variant's value during a release that starts, or else take users from it.
+    ScheduleAhead {
+        schedule: String,
+        flag: String,
+        time_ms: i64,
+        changes_value: bool,
+    },
+    /// A ramp or a rollout of the required `flag` will take users from a release.
+    RampAhead {
+        flag: String,
+        by_rollout: bool,
     },
     /// Something rests on the reverted decision. `variant` is the one that it shipped, if any.
     BuiltOnDecision {
@@ -200,6 +225,7 @@ impl Kind {
             | Self::ExclusionKept { .. }
             | Self::RepeatsLoss { .. }
             | Self::TargetingRemoved { .. }
+            | Self::SplitRedrawn { .. }
             | Self::UnknownName { .. }
             | Self::WrongType { .. }
             | Self::TrafficMissing { .. }
@@ -324,12 +350,15 @@ impl State {
                     .flat_map(|old| experiments::compare(old, new, named)),
             );
             if let Some(old) = old {
+                items.extend(experiments::ramps_ahead(self, old, new));
                 items.extend(reverts::of_start(self, id, old, new));
                 for number in &reach.reverts {
                     items.extend(reverts::of_revert(self, *number, id, old, new));
                 }
             }
-            items.extend(later::compare(self, before, &after, id, new));
+            items.extend(later::compare(self, before, &after, new));
+            items.extend(later::ahead(self, before, old, new));
+            items.extend(later::fading(self, before, old, new));
         }
         items.extend(experiments::lost_history(self, before, &after));
         items.extend(standings::compare(reach, before, &after));

@@ -1,14 +1,15 @@
 //! The records within a write's reach, at one moment. Records are shared with the state, so a picture is cheap.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use featureops_proto::log::{ExperimentRecord, FlagRecord, MetricRecord};
 use featureops_proto::v1::campaign_round::Outcome;
-use featureops_proto::v1::{AutonomyLevel, Campaign, HoldoutShare};
-use featureops_proto::{Collection, Name};
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{AutonomyLevel, Campaign, Guard, GuardRule, HoldoutShare};
+use featureops_proto::{Collection, Name, unix_ms};
 
-use super::audience::Audience;
+use super::audience::{Audience, Fading, prerequisites};
 use super::reach::Reach;
 use crate::State;
 use crate::access::changes::part;
@@ -33,14 +34,22 @@ pub(super) struct FlagPicture {
     pub guardrails: Option<Guardrails>,
     /// A guardrail pauses traffic increases.
     pub is_held: bool,
+    /// The numbers of the decisions that wait for approval to take traffic from a harmful variant.
+    pub proposed_rollbacks: Vec<u64>,
     pub experiment: Option<ExperimentPicture>,
+    /// The required flags that will leave no users to its rollout or its ramps.
+    pub phased_out: BTreeSet<Fading>,
 }
 
 #[derive(Debug)]
 pub(super) struct Guardrails {
     /// The metrics on which a guardrail can reduce traffic. One from telemetry has no record.
     pub metrics: BTreeMap<String, Option<Arc<MetricRecord>>>,
+    /// Those that judge recent events, each with the record of its denominator.
+    pub rules: Vec<(GuardRule, Option<Arc<MetricRecord>>)>,
     pub protection: AutonomyLevel,
+    /// The variant that the flag's own guardrails name to roll back to.
+    pub control: Option<String>,
 }
 
 #[derive(Debug)]
@@ -139,7 +148,7 @@ impl State {
                 .get(&experiment.number)
                 .map_or(0, |ledger| ledger.rows.saturating_add(ledger.thinned)),
             holdouts: self.holdouts_of(experiment),
-            audience: Audience::of(self, record),
+            audience: Audience::of(self, record, None),
         };
 
         FlagPicture {
@@ -148,7 +157,30 @@ impl State {
                 .is_releasing(record)
                 .then(|| self.acting_guardrails(id, experiment.map(AsRef::as_ref))),
             is_held: record.guard.is_some() && self.guard_hold_ms(id) != 0,
+            proposed_rollbacks: self.proposed_rollbacks(id),
             experiment: experiment.map(experiment_picture),
+            phased_out: self.phased_out(record),
+        }
+    }
+
+    fn phased_out(&self, record: &Arc<FlagRecord>) -> BTreeSet<Fading> {
+        if prerequisites(record).next().is_none() {
+            return BTreeSet::new();
+        }
+
+        let rules = record.definition.iter().flat_map(|flag| &flag.rules);
+        let of_ramps = rules.filter_map(|rule| match &rule.serve {
+            Some(Serve::Ramp(ramp)) if shares::is_growing(rule, self.log_time_ms()) => {
+                ramp.end_time.as_ref().map(unix_ms)
+            }
+            _ => None,
+        });
+        let of_rollout =
+            rollouts::active(record).map(|rollout| self.rollout_end_ms(record, rollout));
+
+        match of_ramps.chain(of_rollout).max() {
+            Some(end_ms) => Audience::of(self, record, None).phasing_out(end_ms),
+            None => BTreeSet::new(),
         }
     }
 
@@ -157,24 +189,36 @@ impl State {
             let prometheus = self.guard_settings(&id.0).prometheus;
             prometheus.is_some_and(|prometheus| !prometheus.url.is_empty())
         };
-        let of_plan = self
+        let record_of = |metric: &str| self.metrics.get(&key(&id.0, metric)).cloned();
+        let rules: Vec<(GuardRule, Option<Arc<MetricRecord>>)> = self
             .guard_plan(&id.0, &id.1)
             .into_iter()
             .flat_map(|plan| plan.rules)
             .filter(|rule| !rule.hold_only && (rule.query.is_empty() || can_query()))
-            .map(|rule| rule.metric);
+            .map(|rule| {
+                let denominator = record_of(&rule.per);
+                (rule, denominator)
+            })
+            .collect();
+        let of_plan = rules.iter().map(|(rule, _)| rule.metric.clone());
         let of_experiment = experiment
             .and_then(|record| record.definition.as_ref())
             .into_iter()
             .flat_map(|definition| &definition.guardrails)
             .map(|guardrail| guardrail.metric.clone());
         let with_record = |metric: String| {
-            let record = self.metrics.get(&key(&id.0, &metric)).cloned();
+            let record = record_of(&metric);
             (metric, record)
         };
+        let metrics = of_plan.chain(of_experiment).map(with_record).collect();
 
         Guardrails {
-            metrics: of_plan.chain(of_experiment).map(with_record).collect(),
+            metrics,
+            rules,
+            control: self
+                .stored::<Guard>(&id.0, &id.1)
+                .map(|guard| guard.value.control)
+                .filter(|control| !control.is_empty()),
             protection: self.effective_level(id, ActionClass::Trip),
         }
     }

@@ -149,6 +149,22 @@ impl State {
             .as_ref()
     }
 
+    /// Whether the flag is held by an experiment that is not one of the campaign's rounds. Its level is then that experiment's.
+    pub(crate) fn is_lent(&self, record: &FlagRecord, campaign: &Campaign) -> bool {
+        let round = campaign.rounds.last().map(|round| &round.experiment);
+        let holder = self.experiments.get(&record.experiment);
+        self.feature_level() >= levels::APPROVAL_BY_EFFECT
+            && holder.is_some_and(|holder| Some(&holder.experiment) != round)
+    }
+
+    /// The growth level that a flag had before its campaign raised it. `None` without a campaign.
+    pub(crate) fn growth_before_campaign(&self, flag: &Key) -> Option<AutonomyLevel> {
+        self.stored_in::<Campaign>(&flag.0, "")
+            .map(|stored| stored.value)
+            .find(|campaign| campaign.flag == flag.1 && campaign.state() != Status::Stopped)
+            .map(|campaign| campaign.previous_autonomy())
+    }
+
     /// The variant of the open round whose promotion a person rejected.
     pub(crate) fn rejected_winner(&self, environment: &str, campaign: &Campaign) -> Option<String> {
         let round = open_round(campaign)?;
@@ -186,6 +202,15 @@ impl State {
         protective.map(|made| made.variant.clone()).collect()
     }
 
+    /// Whether the flag's safe variant has done harm in the open round. Its rollback ends the round's experiment, and trips nothing.
+    fn has_harmful_safe_variant(&self, environment: &str, campaign: &Campaign) -> bool {
+        let safe = self
+            .campaign_flag(environment, campaign)
+            .and_then(|flag| flag.safe_variant.as_ref());
+        self.feature_level() >= levels::LASTING_GUARDS
+            && safe.is_some_and(|safe| self.harmful_variants(environment, campaign).contains(safe))
+    }
+
     /// The outcome of the open round, if its experiment or a person has already decided it.
     #[must_use]
     pub fn campaign_round_outcome(
@@ -202,6 +227,9 @@ impl State {
         match experiment.state() {
             Phase::Stopped if !shipped.is_empty() && *shipped != round.control => {
                 Some(Outcome::Shipped)
+            }
+            Phase::Stopped if self.has_harmful_safe_variant(environment, campaign) => {
+                Some(Outcome::Harm)
             }
             Phase::Stopped => Some(Outcome::Canceled),
             Phase::Tripped => Some(Outcome::Harm),
@@ -241,6 +269,7 @@ impl State {
         } else if flag.default_variant() != campaign.champion {
             Some("the flag's default variant was changed".to_owned())
         } else if record.autonomy.unwrap_or_else(default_levels).growth() < AutonomyLevel::A4Bounded
+            && !self.is_lent(record, campaign)
         {
             Some("the flag's autonomy was lowered, or a decision was reverted".to_owned())
         } else {
@@ -264,25 +293,43 @@ impl State {
             .unwrap_or_else(|| cause.to_owned())
     }
 
+    /// A hold that ends at a known time, as the words before that time, and the time.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn timed_campaign_hold(
+        &self,
+        environment: &str,
+        campaign: &Campaign,
+    ) -> Option<(&'static str, i64)> {
+        let flag = self.flags.get(&key(environment, &campaign.flag))?;
+        if let Some(until_ms) = self.frozen_until(environment) {
+            return Some(("a freeze window lasts until", until_ms));
+        }
+        (flag.cool_down_until_ms > self.log_time_ms()).then_some((
+            "the cool-down after a person's change lasts until",
+            flag.cool_down_until_ms,
+        ))
+    }
+
     /// Why the campaign must not start or abandon a round now. It continues by itself afterwards.
     #[must_use]
     pub fn campaign_hold(&self, environment: &str, campaign: &Campaign) -> Option<String> {
         let id = key(environment, &campaign.flag);
         let flag = self.flags.get(&id)?;
         let experiment = self.experiments.get(&flag.experiment);
-        if let Some(until_ms) = self.frozen_until(environment) {
-            Some(format!(
-                "a freeze window lasts until {}",
-                timestamp(until_ms)
-            ))
-        } else if flag.cool_down_until_ms > self.log_time_ms() {
-            Some(format!(
-                "the cool-down after a person's change lasts until {}",
-                timestamp(flag.cool_down_until_ms)
-            ))
+        if let Some((lead, until_ms)) = self.timed_campaign_hold(environment, campaign) {
+            Some(format!("{lead} {}", timestamp(until_ms)))
         } else if self.guard_hold_ms(&id) != 0 {
             Some("a guardrail holds the flag".to_owned())
-        } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded {
+        } else if experiment.is_some_and(|record| self.lacks_kafka_events(record)) {
+            Some("its round waits for events from Kafka".to_owned())
+        } else if experiment.is_some_and(|record| self.lacks_relayed_events(record)) {
+            Some("its round waits for a relay that has stopped reporting".to_owned())
+        } else if self.awaits_protection(&id) {
+            Some("a proposal to reduce the flag's traffic needs an answer".to_owned())
+        } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded
+            && !self.is_lent(flag, campaign)
+        {
             Some("the environment limits autonomy to less than A4".to_owned())
         } else if self
             .oversight(environment)
@@ -317,8 +364,12 @@ impl State {
         let is_generated_text = |variant: &CampaignVariant| {
             variant.generated && variant.value.as_ref().is_some_and(contains_text)
         };
-        let level =
-            self.effective_level(&key(environment, &campaign.flag), ActionClass::Reallocate);
+        // Another experiment's level does not bind a round, which starts only after it.
+        let id = key(environment, &campaign.flag);
+        let level = match self.flags.get(&id) {
+            Some(record) if self.is_lent(record, campaign) => campaign.autonomy(),
+            _ => self.effective_level(&id, ActionClass::Reallocate),
+        };
         level.min(campaign.autonomy()) < AutonomyLevel::A5Autopilot
             || (!campaign.no_approval && proposal.variants.iter().any(is_generated_text))
     }

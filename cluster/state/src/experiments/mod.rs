@@ -1,6 +1,7 @@
 //! Experiments: shares, limits, and the message a reader gets.
 
 pub(crate) mod allocation;
+mod backlog;
 pub mod campaigns;
 pub(crate) mod covariates;
 pub(crate) mod decisions;
@@ -215,7 +216,9 @@ pub fn shape_of(record: &ExperimentRecord) -> Shape {
             if slot.cap == 0 { NO_CAP } else { slot.cap },
         );
 
-        if let Some(at) = at.filter(|_| slot.caps_both_ways) {
+        if slot.caps_both_ways
+            && let Some(at) = at
+        {
             shape.cap_both_ways(at);
         }
     }

@@ -14,7 +14,7 @@ use super::bucket_order::{BucketMap, weights};
 use super::sticky::split_of;
 use crate::State;
 use crate::experiments::allocation::BUCKETS;
-use crate::guards::shares;
+use crate::guards::{rollouts, shares};
 use crate::state::Key;
 
 /// What one flag remembers. The split that changed longest ago is forgotten first.
@@ -204,12 +204,20 @@ impl State {
     }
 
     pub(crate) fn nest_shares(&self, flag: &Key, definition: &mut Flag) {
+        // A rollout that comes down from 100% writes its split anew.
+        if self
+            .flags
+            .get(flag)
+            .is_some_and(|record| rollouts::active(record).is_some())
+        {
+            self.recall_hashing(flag, definition);
+        }
         if let Some((present, earlier)) = self.split_memory(flag) {
             nest_shares(definition, present, earlier, self.log_time_ms());
         }
     }
 
-    /// A sticky split that returns after 100% or an exclusion gets another product's hashing back. Call it before settling.
+    /// A sticky split that returns after 100% or an exclusion gets another product's hashing back.
     pub(crate) fn recall_hashing(&self, flag: &Key, definition: &mut Flag) {
         let Some((present, earlier)) = self.split_memory(flag) else {
             return;
@@ -237,8 +245,38 @@ impl State {
         }
     }
 
+    /// Recalls hashing for a definition that is promoted. Its log entry is applied as it is written.
+    #[doc(hidden)]
+    pub fn recall_promoted_hashing(&self, environment: &str, id: &str, definition: &mut Flag) {
+        self.recall_hashing(&crate::state::key(environment, id), definition);
+    }
+
+    /// Forgets the splits of audiences that a wider split serves now. Their shares go on from that one.
+    fn forget_superseded_splits(&mut self, flag: &Key) {
+        let Some((present, earlier)) = self.split_memory(flag) else {
+            return;
+        };
+        let is_superseded = |known: &Rule| {
+            let mut rules = present.rules.iter();
+            let serving = rules.find(|rule| covers(&rule.conditions, &known.conditions));
+            serving.is_some_and(|rule| {
+                is_divided(rule) && !same_audience(&rule.conditions, &known.conditions)
+            })
+        };
+        if !earlier.iter().any(is_superseded) {
+            return;
+        }
+
+        let mut kept = earlier.to_vec();
+        kept.retain(|known| !is_superseded(known));
+        if let Some(record) = self.flag_mut(flag) {
+            record.earlier_splits = kept;
+        }
+    }
+
     /// Remembers the splits that a new definition changes or removes. Call it before the flag gets that definition.
     pub(crate) fn remember_splits(&mut self, flag: &Key, new: &Flag) {
+        self.forget_superseded_splits(flag);
         let Some((present, earlier)) = self.split_memory(flag) else {
             return;
         };

@@ -1,5 +1,7 @@
 //! The pace of scheduled changes that widen a rollout. They keep their order and their spacing when they are late.
 
+use std::sync::Arc;
+
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::ScheduleRecord;
 use featureops_proto::v1::rule::Serve;
@@ -49,6 +51,26 @@ fn writes(change: &ScheduledChange, field: &str) -> bool {
 /// Whether a schedule changes what its flag serves.
 fn serves(record: &ScheduleRecord) -> bool {
     change_of(record).is_none_or(|change| SERVING_FIELDS.iter().any(|field| writes(change, field)))
+}
+
+/// Whether a schedule takes back the start of its change request.
+pub(crate) fn ends_a_change(record: &ScheduleRecord) -> bool {
+    is_end(&Name::format(
+        &record.environment,
+        Collection::Schedules,
+        &record.schedule,
+    ))
+}
+
+/// Whether a schedule only takes a variant from users. It leaves nothing that must be watched before the next stage.
+fn only_takes_away(record: &ScheduleRecord) -> bool {
+    match intent_of(record) {
+        Some(end) if end.is_end => !end.gives_back,
+        Some(_) => !is_launch(record),
+        None => change_of(record).is_some_and(|change| {
+            writes(change, "disabled") && change.flag.as_ref().is_some_and(|flag| flag.disabled)
+        }),
+    }
 }
 
 /// Whether a schedule changes who gets what, and leaves the flag on or off as it finds it.
@@ -111,6 +133,17 @@ pub(crate) fn widens(old: &Flag, change: &ScheduledChange, safe: &str, now_ms: i
         && rules.iter().zip(&old.rules).all(shrinks);
 
     !is_narrower
+}
+
+/// Whether `new` adds an override to another variant than `safe`, or lifts one to `safe`.
+pub(crate) fn widens_overrides(old: &Flag, new: &Flag, safe: &str) -> bool {
+    let is_added = |(user, variant): (&String, &String)| {
+        variant != safe && (old.disabled || old.forced.get(user) != Some(variant))
+    };
+    let is_lifted =
+        |(user, variant): (&String, &String)| variant == safe && !new.forced.contains_key(user);
+
+    new.forced.iter().any(is_added) || old.forced.iter().any(is_lifted)
 }
 
 /// Whether an end brings back rules or exceptions that its edit removed, reordered or gave to other users, or lifts what the edit
@@ -238,12 +271,9 @@ impl State {
             .min_by_key(|record| time_ms(record))?;
         let change = change_of(next)?;
         let old = self.flags.get(&id)?.definition.as_ref()?;
-        let from = |field: &str| {
-            change
-                .flag
-                .as_ref()
-                .filter(|_| writes(change, field))
-                .unwrap_or(old)
+        let from = |field: &str| match change.flag.as_ref() {
+            Some(written) if writes(change, field) => written,
+            _ => old,
         };
 
         let changed = from("rules")
@@ -254,13 +284,14 @@ impl State {
         let share = changed
             .map(|rule| reach(old, rule, plan.control(), [by_ms; 2]))
             .max();
-        let share =
-            share.filter(|_| from("default_variant").default_variant == old.default_variant);
-        Some(if time_ms(next) <= by_ms {
-            share.unwrap_or(BUCKETS)
-        } else {
-            0
-        })
+        if time_ms(next) > by_ms {
+            return Some(0);
+        }
+        let changes_default = from("default_variant").default_variant != old.default_variant;
+        if changes_default {
+            return Some(BUCKETS);
+        }
+        Some(share.unwrap_or(BUCKETS))
     }
 
     /// The changes of the same flag that ran while this one was pending, newest first.
@@ -285,16 +316,47 @@ impl State {
         let lateness_ms = || {
             self.ran_meanwhile(record)
                 .next()
+                .filter(|old| !only_takes_away(old))
                 .map_or(0, |old| old.finish_ms - time_ms(old))
         };
         let is_spaced = || {
-            lateness_ms() <= ON_TIME_MS
+            ends_a_change(record)
+                || lateness_ms() <= ON_TIME_MS
                 || self.log_time_ms() >= time_ms(record).saturating_add(lateness_ms())
         };
         !self.is_stage(record)
             || self.is_withdrawal(record)
             || is_overtaken()
             || (is_next && self.guard_hold_ms(&flag_of(record)) == 0 && is_spaced())
+    }
+
+    /// The ends of a pending start's change whose time has come.
+    fn passed_ends(&self, start: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
+        if ends_a_change(start) {
+            return Vec::new();
+        }
+        let passed = time_ms(start).saturating_add(1)..=self.log_time_ms();
+        let mut ends = self.rest_of_change(start);
+        ends.retain(|end| ends_a_change(end) && passed.contains(&time_ms(end)));
+        ends
+    }
+
+    /// Whether a start that has missed its time lets its end run first, as in a freeze. The end then overtakes the start, and
+    /// also the steps that were scheduled between the two, which would otherwise never end.
+    pub(crate) fn yields_to_end(&self, start: &ScheduleRecord) -> bool {
+        let ends = self.passed_ends(start);
+        !ends.is_empty()
+            && ends
+                .iter()
+                .all(|end| serves(end) && self.is_withdrawal(end))
+    }
+
+    /// When a change was to end, if that has passed before its start could run.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn missed_end_ms(&self, environment: &str, schedule: &str) -> Option<i64> {
+        let start = self.schedules.get(&key(environment, schedule))?;
+        self.passed_ends(start).iter().map(|end| time_ms(end)).min()
     }
 
     /// The id of a later schedule of the same flag that ran while this one waited. Running this one now would undo it.

@@ -98,6 +98,12 @@ pub enum Loss {
     Handover,
     /// A node ended, or was cut off, before it had stored its sums.
     Crash,
+    /// Kafka cannot be read, or its reader is far behind.
+    Kafka,
+    /// The attributes that decide a user's variant could not be looked up.
+    Lookups,
+    /// A relay does not report, so its events wait in its queue.
+    Relay,
 }
 
 /// How much of a loss leaves a guardrail blind.
@@ -120,6 +126,29 @@ pub struct Description {
     pub fix: &'static str,
 }
 
+/// The fields of a [`Description`], in order.
+type Row = (&'static str, Threshold, &'static str, &'static str);
+
+// The outages of other systems.
+const KAFKA: Row = (
+    "kafka",
+    Threshold::Lasting,
+    "events wait in Kafka, which cannot be read or is read too slowly",
+    "Check the connector kafka-in and its brokers",
+);
+const LOOKUPS: Row = (
+    "lookups",
+    Threshold::Lasting,
+    "lookups in Redis fail, so the variants of some events are unknown",
+    "Check Redis, or send its attributes with the events",
+);
+const RELAY: Row = (
+    "relay",
+    Threshold::Any,
+    "a relay has stopped reporting, so its events do not arrive",
+    "Reconnect the relay, or remove it from the cluster if it is gone",
+);
+
 impl Loss {
     pub const ALL: &[Self] = &[
         Self::TracesForgotten,
@@ -139,6 +168,9 @@ impl Loss {
         Self::EventQueue,
         Self::Handover,
         Self::Crash,
+        Self::Kafka,
+        Self::Lookups,
+        Self::Relay,
     ];
 
     #[must_use]
@@ -149,7 +181,17 @@ impl Loss {
 
     #[must_use]
     pub const fn describe(self) -> Description {
-        let (name, threshold, cause, fix) = match self {
+        let (name, threshold, cause, fix) = self.row();
+        Description {
+            name,
+            threshold,
+            cause,
+            fix,
+        }
+    }
+
+    const fn row(self) -> Row {
+        match self {
             Self::TracesForgotten => (
                 "traces_forgotten",
                 Threshold::Any,
@@ -252,13 +294,9 @@ impl Loss {
                 "a node crashed or was cut off before it had stored what it received, which left a gap",
                 "Check that all nodes are up",
             ),
-        };
-
-        Description {
-            name,
-            threshold,
-            cause,
-            fix,
+            Self::Kafka => KAFKA,
+            Self::Lookups => LOOKUPS,
+            Self::Relay => RELAY,
         }
     }
 }
@@ -421,6 +459,11 @@ impl Tally {
         if count > 0 {
             *self.0.entry(key).or_default() += count;
         }
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
     }
 
     pub fn into_counts(self) -> impl Iterator<Item = ([String; 6], u64)> {
@@ -605,7 +648,12 @@ impl State {
         let since_ms = (now_ms / period_ms - HELD_PERIODS) * period_ms;
         let mut found = Vec::<(Lost<'a>, &GuardRule)>::new();
 
-        for lost in self.losses(environment, since_ms, now_ms) {
+        let mut losses = self.losses(environment, since_ms, now_ms);
+        if self.has_silent_relay(environment, now_ms) {
+            losses.push(Lost::once(Loss::Relay, Affected::EVENTS));
+        }
+
+        for lost in losses {
             let affected = lost.affected;
             let is_told = found.iter().any(|(told, _)| told.loss == lost.loss);
             if is_told || ![ANY, flag].contains(&affected.flag) {

@@ -179,9 +179,11 @@ impl State {
         if !rule.query.is_empty() && self.feature_level() >= crate::guards::rollouts::LEVEL {
             rule.set_source(Source::Telemetry);
         }
-        let metric = self
-            .metric(environment, &rule.metric)
-            .filter(|_| rule.source() != Source::Telemetry);
+        let metric = if rule.source() == Source::Telemetry {
+            None
+        } else {
+            self.metric(environment, &rule.metric)
+        };
         if rule.source() == Source::Unspecified {
             rule.set_source(if metric.is_some() {
                 Source::Outcomes
@@ -279,9 +281,10 @@ impl State {
         let mut seen = BTreeSet::new();
         let mut change_ms = 0;
         while let Some(flag) = flags.pop() {
-            let record = self
-                .flag_record(environment, flag)
-                .filter(|_| seen.insert(flag));
+            if !seen.insert(flag) {
+                continue;
+            }
+            let record = self.flag_record(environment, flag);
             let Some(definition) = record.and_then(|record| record.definition.as_ref()) else {
                 continue;
             };
@@ -338,9 +341,11 @@ impl State {
         };
 
         let value = |flag: &Flag| {
+            if flag.disabled {
+                return None;
+            }
             flag.default_variant
                 .as_ref()
-                .filter(|_| !flag.disabled)
                 .and_then(|name| flag.variants.get(name))
                 .cloned()
         };
@@ -358,7 +363,7 @@ impl State {
             || older.is_some_and(|older| !is_plain(&older) || value(&older) != value(&newest))
     }
 
-    /// Up to 64 flags whose last such change lies between two times and can have altered a value, with its time.
+    /// The flags whose last such change lies between two times and can have altered a value, with its time.
     #[must_use]
     pub fn flag_changes(&self, environment: &str, from_ms: i64, to_ms: i64) -> Vec<(String, i64)> {
         above(&self.flags, environment, "")
@@ -372,7 +377,6 @@ impl State {
             .filter(|(flag, change_ms)| {
                 (from_ms..=to_ms).contains(change_ms) && self.changed_values(environment, flag)
             })
-            .take(64)
             .collect()
     }
 
@@ -392,7 +396,12 @@ impl State {
 
         // After an undo, the flag's own guardrails go on. Without any, the rollout's stay only to measure the recovery.
         let is_undone = crate::guards::rollouts::is_undone(record);
-        let rollout = active(record).filter(|_| !is_undone || guard.rules.is_empty());
+        let ignores_rollout = is_undone && !guard.rules.is_empty();
+        let rollout = if ignores_rollout {
+            None
+        } else {
+            active(record)
+        };
         let tripped = record.trip.is_some() || (is_undone && rollout.is_some());
         let mut plan = GuardPlan {
             environment: environment.to_owned(),
@@ -537,10 +546,12 @@ impl State {
             .map(|rule| shares::weights(flag, rule, control, now_ms))
             .collect();
 
-        let default = flag
-            .default_variant
-            .as_ref()
-            .filter(|_| flag.rules.iter().all(|rule| !rule.conditions.is_empty()));
+        let has_catch_all = flag.rules.iter().any(|rule| rule.conditions.is_empty());
+        let default = if has_catch_all {
+            None
+        } else {
+            flag.default_variant.as_ref()
+        };
 
         let is_served = |variant: &&String| {
             let names =

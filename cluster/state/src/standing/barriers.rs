@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::levels;
 use featureops_proto::log::FlagRecord;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -12,13 +13,23 @@ use super::Barrier;
 use crate::State;
 use crate::flags::dependency_graph::MAX_LEVELS;
 use crate::flags::earlier_splits::implies;
-use crate::state::key;
+use crate::state::{Key, key};
 
 impl State {
     /// What keeps all users from a rule, or without one, from the experiment that comes after the rules.
     pub(super) fn barrier(&self, record: &FlagRecord, target: Option<&Rule>) -> Option<Barrier> {
+        self.barrier_with(record, target, None)
+    }
+
+    /// The barrier if `instead` took the place of the stored record of a flag that this one requires.
+    pub(crate) fn barrier_with(
+        &self,
+        record: &FlagRecord,
+        target: Option<&Rule>,
+        instead: Option<&FlagRecord>,
+    ) -> Option<Barrier> {
         let environment = record.environment.as_str();
-        let Some(flag) = record.definition.as_ref().filter(|_| !record.archived) else {
+        let Some(flag) = crate::flags::unarchived_definition(record) else {
             return Some(Barrier::Archived);
         };
         if flag.disabled {
@@ -26,7 +37,9 @@ impl State {
         }
 
         let mut prerequisites = flag.prerequisites.iter();
-        if let Some(unmet) = prerequisites.find(|wanted| self.is_never_met(environment, wanted)) {
+        if let Some(unmet) = prerequisites
+            .find(|wanted| self.never_serves(environment, wanted, instead, &mut BTreeSet::new()))
+        {
             return Some(Barrier::Prerequisite {
                 flag: unmet.flag.clone(),
                 variants: unmet.variants.clone(),
@@ -49,6 +62,19 @@ impl State {
                 Some(_) => None,
                 None => self.takes_segment(environment, &flag.rules),
             })
+    }
+
+    /// Whether a prerequisite keeps all users from the flag, so that time shows nothing about its variants.
+    /// `instead` takes the place of a required flag's stored record.
+    pub(crate) fn lacks_prerequisite(&self, flag: &Key, instead: Option<&FlagRecord>) -> bool {
+        let record = self.flags.get(flag);
+        let definition = record.and_then(|record| record.definition.as_ref());
+
+        self.feature_level() >= levels::LASTING_GUARDS
+            && definition
+                .into_iter()
+                .flat_map(|definition| &definition.prerequisites)
+                .any(|wanted| self.never_serves(&flag.0, wanted, instead, &mut BTreeSet::new()))
     }
 
     /// The barrier where one rule leaves only a segment to the experiment, and other rules take all of that segment.
@@ -149,7 +175,7 @@ impl State {
     #[doc(hidden)]
     #[must_use]
     pub fn is_never_met(&self, environment: &str, wanted: &Prerequisite) -> bool {
-        self.never_serves(environment, wanted, &mut BTreeSet::new())
+        self.never_serves(environment, wanted, None, &mut BTreeSet::new())
     }
 
     /// `asked` bounds the walk: a flag that is reached twice, or beyond the limit, counts as met.
@@ -157,13 +183,16 @@ impl State {
         &self,
         environment: &str,
         wanted: &Prerequisite,
+        instead: Option<&FlagRecord>,
         asked: &mut BTreeSet<String>,
     ) -> bool {
         if asked.len() >= MAX_LEVELS || !asked.insert(wanted.flag.clone()) {
             return false;
         }
-        let record = self
-            .flag_record(environment, &wanted.flag)
+        let stored = self.flags.get(&key(environment, &wanted.flag));
+        let record = instead
+            .filter(|record| record.flag == wanted.flag)
+            .or(stored.map(AsRef::as_ref))
             .filter(|record| !record.archived);
         let Some((record, flag)) =
             record.and_then(|record| Some((record, record.definition.as_ref()?)))
@@ -181,7 +210,9 @@ impl State {
 
         let by_default = is_wanted(flag.default_variant());
         let mut prerequisites = flag.prerequisites.iter();
-        if prerequisites.any(|prerequisite| self.never_serves(environment, prerequisite, asked)) {
+        if prerequisites
+            .any(|prerequisite| self.never_serves(environment, prerequisite, instead, asked))
+        {
             return !by_default;
         }
 

@@ -17,6 +17,7 @@ use featureops_proto::v1::campaign::State as CampaignState;
 use featureops_proto::{Collection, Name, unix_ms};
 use prost::Message as _;
 
+pub(crate) use self::endings::turns_off;
 pub use self::retention::Shortfall;
 use crate::State;
 use crate::store::Resource as _;
@@ -135,9 +136,9 @@ pub enum Reason {
     HarmRecorded {
         decision: String,
     },
-    /// The flag's growth level lets an experiment that climbs in steps neither take nor propose the next one.
+    /// The flag's growth level lets a bandit, or an experiment that climbs in steps, neither move traffic nor propose to.
     GrowthOff,
-    /// A person has rejected the next step of such an experiment, so it is not proposed again.
+    /// A person has rejected the next step of an experiment that climbs, so it is not proposed again.
     StepRejected,
     NeedsApproval,
     /// The campaign has paused itself, or is about to.

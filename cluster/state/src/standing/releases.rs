@@ -17,9 +17,9 @@ use crate::State;
 use crate::access::oversight::ActionClass;
 use crate::experiments::allocation::{BUCKETS, weights_of};
 use crate::experiments::campaigns::{CHAMPION_BEHIND_PREREQUISITES, open_round};
-use crate::experiments::is_external;
+use crate::experiments::{enrollment_close_ms, is_external};
 use crate::guards::{rollouts, shares};
-use crate::state::key;
+use crate::state::{Key, key};
 
 /// A campaign starts no round with less traffic on new variants than this, in basis points.
 const LEAST_CAMPAIGN_BUDGET: u32 = 100;
@@ -59,8 +59,17 @@ fn protects(decision: &Decision) -> bool {
 }
 
 impl State {
+    /// The numbers of the flag's proposals to take traffic from a harmful variant.
+    pub(crate) fn proposed_rollbacks(&self, flag: &Key) -> Vec<u64> {
+        self.decisions
+            .of_flag(flag)
+            .filter(|(_, decision)| decision.status() == Status::Proposed && protects(decision))
+            .map(|(number, _)| number)
+            .collect()
+    }
+
     /// A flag has at most one rollout or experiment, and any number of ramps.
-    pub(super) fn release_standings(&self, record: &FlagRecord) -> Vec<Standing> {
+    pub(crate) fn release_standings(&self, record: &FlagRecord) -> Vec<Standing> {
         let experiment = self.experiments.get(&record.experiment);
         let mut all = match (rollouts::active(record), experiment) {
             (Some(rollout), _) => vec![self.rollout_standing(record, rollout)],
@@ -135,6 +144,8 @@ impl State {
 
             if definition.is_some_and(|design| design.policy() == Policy::Ramp) {
                 reasons.extend(self.stopped_climb(flag, record));
+            } else if definition.is_some_and(|design| design.policy() != Policy::Fixed) {
+                reasons.extend(self.stopped_bandit(flag, record));
             }
 
             // A fixed split collects its result in a freeze too.
@@ -152,6 +163,16 @@ impl State {
             record.start_ms,
             reasons,
         )
+    }
+
+    /// Why a bandit will neither move traffic nor propose to. A campaign says that of its round itself.
+    fn stopped_bandit(&self, flag: &FlagRecord, record: &ExperimentRecord) -> Option<Reason> {
+        let id = key(&flag.environment, &flag.flag);
+        let is_stopped = self.effective_level(&id, ActionClass::Reallocate)
+            < AutonomyLevel::A2Recommend
+            && enrollment_close_ms(record).is_none()
+            && self.campaign_standings(&id.0, Some(&id.1)).is_empty();
+        is_stopped.then_some(Reason::GrowthOff)
     }
 
     /// Why an experiment that climbs in steps will not reach its next one.
@@ -194,7 +215,12 @@ impl State {
         } else {
             reasons.extend(self.barrier(record, Some(rule)).map(Reason::NoUsers));
             if is_first {
-                reasons.extend(self.guard_reasons(record, false));
+                // Only a proposed rollback pauses a ramp, and not one that moves users to control.
+                let guarding = self.guard_reasons(record, false).into_iter();
+                reasons.extend(
+                    guarding
+                        .filter(|reason| is_paused || !matches!(reason, Reason::Proposal { .. })),
+                );
             } else if is_paused {
                 reasons.push(Reason::GuardrailPause);
             }
@@ -308,6 +334,7 @@ impl State {
             reasons.push(Reason::Interrupted { cause });
         } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded
             && !is_ending_round
+            && !self.is_lent(record, campaign)
         {
             reasons.push(Reason::AutonomyLimited);
         }

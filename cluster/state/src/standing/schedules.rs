@@ -3,15 +3,19 @@
 use std::sync::Arc;
 
 use featureops_proto::internal::flag::{FIELDS, Kind};
+use featureops_proto::internal::targeting::edits;
 use featureops_proto::log::{FlagRecord, ScheduleRecord};
 use featureops_proto::v1::GuardAction;
+use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::{Collection, Name};
 
 use super::{Barrier, Reason, Standing, Subject};
 use crate::State;
+use crate::access::changes::change_of;
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
-use crate::flags::stages::is_launch;
+use crate::flags::stages::{ends_a_change, is_launch};
+use crate::guards::rollouts;
 use crate::state::key;
 
 fn action_of(record: &ScheduleRecord) -> Option<&Action> {
@@ -75,7 +79,10 @@ impl State {
     ) -> Option<Reason> {
         // Any earlier schedule but a launch may turn the flag on again.
         let stays_off = flag.definition.iter().any(|definition| definition.disabled)
-            && earlier.iter().all(|other| other.was_on && is_launch(other));
+            && earlier.iter().all(|other| other.was_on && is_launch(other))
+            && !std::iter::once(record)
+                .chain(earlier.iter().map(Arc::as_ref))
+                .any(|launch| self.turns_back_on(launch));
 
         if flag.archived || earlier.iter().any(|other| archives(other)) {
             Some(Reason::NoUsers(Barrier::Archived))
@@ -89,6 +96,19 @@ impl State {
             self.overtaking_schedule(&record.environment, &record.schedule)
                 .map(|by| Reason::Overtaken { by })
         }
+    }
+
+    /// Whether a launch turns its flag on again. It does if a schedule turned the flag off, and fails if a person did.
+    fn turns_back_on(&self, launch: &ScheduleRecord) -> bool {
+        let turns_on = intent_of(launch)
+            .is_some_and(|intent| edits(intent).any(|edit| matches!(edit, Edit::TurnOn(_))));
+        let history = self.history(&flag_of(launch));
+        let switch_off = history
+            .newest_first()
+            .filter_map(|version| Some((version.definition?.disabled, version.schedule)))
+            .take_while(|(is_off, _)| *is_off)
+            .last();
+        turns_on && switch_off.is_some_and(|(_, schedule)| !schedule.is_empty())
     }
 
     /// Whether the flag cannot be archived. A dependent flag's own schedule may still release it in time.
@@ -114,7 +134,10 @@ impl State {
         }
 
         let overtaking = rest.iter().find(|later| {
-            (due_ms + 1..until_ms).contains(&time_ms(later)) && self.is_withdrawal(later)
+            let is_own_end =
+                ends_a_change(later) && change_of(&later.schedule) == change_of(&record.schedule);
+            (due_ms + 1..until_ms).contains(&time_ms(later))
+                && (is_own_end || self.is_withdrawal(later))
         });
         Some(match overtaking {
             Some(later) if can_be_overtaken(record) => Reason::MissedInFreeze {
@@ -135,11 +158,30 @@ impl State {
         let mut together = self.rest_of_change(record);
         together.retain(|other| time_ms(other) == time_ms(record));
         together.push(Arc::clone(record));
+        if together.iter().any(|part| self.guardrail_holds(part)) {
+            return Some(Reason::HeldByGuardrail);
+        }
+        if let Some(proposal) = together.iter().find_map(|part| self.holding_rollback(part)) {
+            return Some(proposal);
+        }
         let waiting = together.iter().find(|part| !self.may_run(part, true))?;
 
         Some(match self.guard_hold_ms(&flag_of(waiting)) {
             0 => Reason::Spaced,
             _ => Reason::HeldByGuardrail,
+        })
+    }
+
+    /// The proposed rollback for whose answer a schedule waits. It holds the schedules that must wait their turn.
+    fn holding_rollback(&self, record: &ScheduleRecord) -> Option<Reason> {
+        let flag = flag_of(record);
+        if !self.awaits_protection(&flag) || self.may_run(record, false) {
+            return None;
+        }
+
+        let number = *self.proposed_rollbacks(&flag).first()?;
+        Some(Reason::Proposal {
+            decision: Name::format(&flag.0, Collection::Decisions, number),
         })
     }
 
@@ -150,10 +192,12 @@ impl State {
         }
 
         let hold_ms = self.guard_hold_ms(&key(&flag.environment, &flag.flag));
-        if hold_ms <= time_ms(record) || self.may_run(record, true) {
+        let is_held_stage = hold_ms > time_ms(record) && !self.may_run(record, true);
+        if !is_held_stage && !self.guardrail_holds(record) {
             return None;
         }
         Some(match &flag.guard {
+            _ if rollouts::is_undone(flag) => Reason::Undone,
             Some(progress) if progress.action() > GuardAction::Hold => Reason::Reduced,
             _ if time_ms(record) <= self.log_time_ms() => Reason::HeldByGuardrail,
             _ => Reason::GuardrailPause,

@@ -294,6 +294,38 @@ impl GuardQueue {
         }
     }
 
+    /// Notes that events of an environment wait in Kafka. Their metrics are unknown, so it concerns every guardrail on events.
+    #[doc(hidden)]
+    pub fn miss_kafka(&self, core: &Core, environment: &str) {
+        self.refresh(core);
+        if self.routes.load().contains_key(environment) {
+            self.losses
+                .lock()
+                .add(environment, Loss::Kafka, Affected::EVENTS, 1);
+        }
+    }
+
+    /// Notes that some events lack the attributes that `unknown` accepts. It concerns the flags whose variant depends on one.
+    #[doc(hidden)]
+    pub fn miss_lookups(&self, batch: &Guarded, unknown: &dyn Fn(&str) -> bool, events: u64) {
+        let snapshot = &batch.published.snapshot;
+        for plan in batch.routes.flags.values().map(|route| &route.plan) {
+            // An experiment knows its users' variants from their exposures.
+            let is_affected = plan.experiment == 0
+                && !plan.rules.is_empty()
+                && snapshot
+                    .get(&plan.environment, &plan.flag)
+                    .is_some_and(|flag| snapshot.depends_on(flag, unknown, &|_| false));
+
+            if is_affected {
+                let affected = Affected::EVENTS.of_flag(&plan.flag);
+                self.losses
+                    .lock()
+                    .add(&batch.environment, Loss::Lookups, affected, events);
+            }
+        }
+    }
+
     /// Waits until the sums of all queued events are stored. Call it when the node takes no more events.
     #[doc(hidden)]
     pub async fn close(&self) {
@@ -374,6 +406,11 @@ pub(super) async fn run(automation: Arc<crate::Automation>, enricher: Arc<dyn En
             if lost > 0 {
                 queue.lose(lost, core.log_time_ms());
             }
+        }
+
+        // A node may have a loss to report before it has summed anything.
+        if writers.is_none() && !queue.losses.lock().is_empty() {
+            writers = Some(Writers::new(core));
         }
 
         let now_ms = core.clock.monotonic_ms();

@@ -12,10 +12,10 @@ use featureops_proto::v1::{
 use featureops_state::State;
 use featureops_state::guards::GuardPlan;
 use featureops_state::rollouts::next_stage;
-use featureops_state::standing::{Reason, Subject};
+use featureops_state::standing::{Barrier, Reason, Subject};
 use featureops_text::format::{key_of, share_text};
 
-use super::inputs::Assessed;
+use super::inputs::{Assessed, proposed_alarm};
 use super::names::Names;
 use super::read::Window;
 use super::{health, incidents, status};
@@ -189,17 +189,18 @@ fn for_person(state: &State, rollout: &Rollout, plan: &GuardPlan) -> Option<Wait
 }
 
 /// The wait of a rollout whose variant no user gets, so that its guardrails get no evidence.
+/// One without guardrails waits only for a prerequisite.
 fn for_barrier(state: &State, plan: &GuardPlan) -> Option<Waiting> {
-    if plan.rules.is_empty() {
-        return None;
-    }
-
     let standings = state.flag_standings(&plan.environment, &plan.flag);
     let standing = standings
         .iter()
         .find(|standing| standing.subject == Subject::Rollout)?;
     let mut reasons = standing.reasons.iter();
-    let barrier = reasons.find(|reason| matches!(reason, Reason::NoUsers(_)))?;
+    let barrier = reasons.find(|reason| match reason {
+        Reason::NoUsers(Barrier::Prerequisite { .. }) => true,
+        Reason::NoUsers(_) => !plan.rules.is_empty(),
+        _ => false,
+    })?;
 
     let reason = format!(
         "It cannot go on by itself: {}",
@@ -281,13 +282,22 @@ fn for_course(inputs: &GuardInputs) -> Option<Waiting> {
         .is_some_and(|stage| stage.next_basis_points == 0);
     let number = inputs.open_incident;
 
-    (is_last && number != 0).then(|| {
-        Waiting::new(
-            Wait::Person,
-            format!("It completes once incident {number} is resolved"),
-        )
-        .for_incident(number)
-    })
+    (is_last && number != 0).then(|| for_open_incident(number))
+}
+
+fn for_open_incident(number: u64) -> Waiting {
+    Waiting::new(
+        Wait::Person,
+        format!("It completes once incident {number} is resolved"),
+    )
+    .for_incident(number)
+}
+
+/// An open incident also keeps a rollout without guardrails from completing.
+fn for_completion(state: &State, plan: &GuardPlan, stage: &GuardStage) -> Option<Waiting> {
+    let is_due = stage.next_basis_points == 0 && stage.due_ms <= state.log_time_ms();
+    let course = stage.course.as_ref().filter(|_| is_due)?;
+    incidents::open_about(state, plan, course.overruled_ms).map(for_open_incident)
 }
 
 /// The wait for a check of the gate that has not passed yet.
@@ -389,6 +399,19 @@ fn for_proposal(state: &State, plan: &GuardPlan) -> Waiting {
     }
 }
 
+/// The wait for a person's answer to an alarm that may not roll back alone.
+fn for_alarm(state: &State, plan: &GuardPlan) -> Option<Waiting> {
+    let number: u64 = key_of(&proposed_alarm(state, plan)?.name).parse().ok()?;
+    let waiting = Waiting {
+        subject: number,
+        ..Waiting::new(Wait::Person, "An alarm proposes to roll it back".to_owned())
+    };
+    Some(waiting.advising(
+        Advice::ReviewDecision,
+        format!("A person must approve or reject decision {number}"),
+    ))
+}
+
 fn for_guardrails(state: &State, plan: &GuardPlan, assessed: &Assessed) -> Option<Waiting> {
     let Assessed {
         inputs, assessment, ..
@@ -453,7 +476,8 @@ pub(crate) fn holding_incident(state: &State, environment: &str, flag: &str) -> 
 
     let plan = state.guard_plan(environment, flag)?;
     if plan.rules.is_empty() {
-        return None;
+        let stage = state.rollout_stage(environment, flag)?;
+        return for_completion(state, &plan, &stage).map(|waiting| waiting.subject);
     }
     incidents::open_about(state, &plan, course.overruled_ms)
 }
@@ -571,9 +595,11 @@ pub fn measure(
         };
 
         for_person(state, rollout, &plan)
+            .or_else(|| for_alarm(state, &plan))
             .or_else(|| for_barrier(state, &plan))
             .or_else(guarded)
             .or_else(|| question(rollout))
+            .or_else(|| for_completion(state, &plan, &stage))
             .unwrap_or_else(|| for_time(state, environment, &stage))
     });
 

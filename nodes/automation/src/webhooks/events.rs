@@ -6,13 +6,14 @@ use std::sync::Arc;
 use featureops_core::{Core, offload, store};
 use featureops_proto::internal::audit::{AuditAction, detail};
 use featureops_proto::internal::units::{DAY_MS, WEEK_MS};
+use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::internal::{levels, names};
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
     AuditRecord, Campaign, Decision, Guard, GuardHealth, GuardTurn, Incident, Webhook,
-    WebhookCursor, WebhookEvent, change_request, incident, schedule,
+    WebhookCursor, WebhookEvent, change_request, incident, principal, schedule,
 };
 use featureops_proto::{Collection, Name, id_of, unix_ms};
 use featureops_state::State;
@@ -86,6 +87,7 @@ pub const STALE_WEEKLY: &str = "stale.weekly";
 pub const EXPERIMENT_STOP: &str = "experiment.stop";
 const CHANGE_APPLIED: &str = "change.applied";
 pub(super) const CHANGE_CANCELLED: &str = "change.cancelled";
+pub(super) const ROLLOUT_CANCELLED: &str = "rollout.cancelled";
 const CURSOR_ID: &str = "cluster";
 const AUDIT_BATCH: usize = 5_000;
 /// 1970-01-05.
@@ -184,6 +186,7 @@ struct Audited<'a> {
     /// The id of the record's resource.
     id: &'a str,
     author: &'a str,
+    is_automatic: bool,
     detail: &'a str,
 }
 
@@ -216,6 +219,7 @@ fn of_entry(
     {
         applied.other_flags = records
             .iter()
+            .filter(|record| !AuditAction::FlagChangePrerequisite.is_in(record))
             .flat_map(|record| record.flags.clone())
             .collect();
     }
@@ -233,6 +237,7 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
         environment: record.resource.split('/').nth(1)?,
         id: record.resource.rsplit('/').next()?,
         author: &record.principal.as_ref()?.id,
+        is_automatic: record.principal.as_ref()?.kind() == principal::Kind::System,
         detail: &record.detail,
     };
 
@@ -251,6 +256,7 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
             audited.change_request(state)
         }
         action if action.is_campaign_step() => audited.campaign_step(state),
+        AuditAction::RolloutAdvance => Some(audited.advanced_rollout(state, record.position)),
         _ => audited.flag_action(),
     }?;
 
@@ -278,14 +284,6 @@ impl Audited<'_> {
                 "rollout.started",
                 format!("{author} started a rollout of {id}: {detail}."),
             ),
-            AuditAction::RolloutAdvance => {
-                let event_type = if detail::completes_rollout(detail) {
-                    "rollout.completed"
-                } else {
-                    "rollout.stage"
-                };
-                (event_type, format!("The rollout of {id} is now {detail}."))
-            }
             AuditAction::RolloutPause => (
                 "rollout.paused",
                 format!("The rollout of {id} is paused: {detail}."),
@@ -295,7 +293,7 @@ impl Audited<'_> {
                 format!("The rollout of {id} goes on: {detail}."),
             ),
             AuditAction::RolloutCancel => (
-                "rollout.cancelled",
+                ROLLOUT_CANCELLED,
                 format!("The rollout of {id} has ended: {detail}."),
             ),
             _ => return None,
@@ -306,6 +304,31 @@ impl Audited<'_> {
             flag: id.to_owned(),
             summary,
         })
+    }
+
+    fn advanced_rollout(&self, state: &State, position: u64) -> Notice {
+        let Self {
+            id, author, detail, ..
+        } = *self;
+        let has_completed = state
+            .flag_history(self.environment, id)
+            .is_some_and(|history| {
+                history.newest_first().any(|version| {
+                    version.position == position && version.change == ChangeKind::CompleteRollout
+                })
+            });
+
+        // Below feature level 10, a version has no position.
+        let (event_type, verb) = if has_completed || detail::completes_rollout(detail) {
+            ("rollout.completed", "completed")
+        } else {
+            ("rollout.stage", "advanced")
+        };
+        Notice {
+            event_type,
+            flag: id.to_owned(),
+            summary: format!("{author} {verb} the rollout of {id}: {detail}."),
+        }
     }
 
     /// An experiment that never started has no notice.
@@ -339,10 +362,14 @@ impl Audited<'_> {
 
         let flag = Name::parse(&decision.flag, Collection::Flags).ok()?.id;
         let status = decision.status().as_str_name().to_lowercase();
+        let mut summary = format!("{} {status} decision {} on {flag}.", self.author, self.id);
+        if !decision.resolve_note.is_empty() {
+            summary += &format!(" Reason: {:.500}", decision.resolve_note);
+        }
         Some(Notice {
             event_type: "decision.resolved",
             flag: flag.to_owned(),
-            summary: format!("{} {status} decision {} on {flag}.", self.author, self.id),
+            summary,
         })
     }
 
@@ -418,7 +445,13 @@ impl Audited<'_> {
         } else {
             verb
         };
-        let summary = format!("{author} {verb} change {id}: {text}");
+        let mut summary = format!("{author} {verb} change {id}: {text}");
+        if let Some(requester) = change.author.filter(|requester| requester.id != author) {
+            summary += &format!(" (requested by {})", requester.id);
+        }
+        if self.action == AuditAction::ChangeReject && !change.comment.is_empty() {
+            summary += &format!(" Comment: {:.500}", change.comment);
+        }
         Some(Notice {
             event_type,
             flag,
@@ -427,13 +460,17 @@ impl Audited<'_> {
     }
 
     fn campaign_step(&self, state: &State) -> Option<Notice> {
+        let mut summary = format!("Campaign {}: {}", self.id, self.detail);
+        if !self.is_automatic {
+            summary += &format!(" (by {})", self.author);
+        }
         Some(Notice {
             event_type: self.action.as_str(),
             flag: state
                 .stored::<Campaign>(self.environment, self.id)?
                 .value
                 .flag,
-            summary: format!("Campaign {}: {}", self.id, self.detail),
+            summary,
         })
     }
 }

@@ -1,31 +1,41 @@
-//! The event `change.flag`, which follows a flag's versions and the edits of its segments, whichever command made them.
+//! The event `change.flag`, which follows a flag's versions and the edits of what it uses, whichever command made them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::words::ChangeKind;
+use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::Status;
-use featureops_proto::v1::{AuditRecord, FlagVersionRecord, Principal, Webhook, WebhookEvent};
+use featureops_proto::v1::{
+    AuditRecord, FlagVersionRecord, Guard, Principal, Webhook, WebhookEvent,
+};
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
-use featureops_state::store::Stored;
+use featureops_state::store::{Resource as _, Stored};
 use featureops_text::format::key_of;
 use featureops_text::title;
 
-use super::events::{CHANGE_CANCELLED, event, of_decision};
-use super::{flags_of, wants_type};
+use super::events::{CHANGE_CANCELLED, ROLLOUT_CANCELLED, event, of_decision};
+use super::{flags_of, selects, wants_type};
 use crate::learning::record_id;
 
-/// A flag has a new version, or a segment that it uses was edited.
+/// A flag has a new version, or something that it uses has changed.
 pub const CHANGE_FLAG: &str = "change.flag";
 /// For one webhook and one change. A further event counts the other flags.
 const MAX_EVENTS: usize = 50;
 
 /// What a log entry has done to a flag.
 enum Cause<'a> {
-    /// The last version that the entry made.
+    /// The last version that the entry made. One that sets autonomy counts only if there is no other.
     Version(Box<FlagVersionRecord>),
     /// The record of an edit of a segment.
     Segment(&'a AuditRecord),
+    /// The record of an edit of the environment's shared rules or hashing.
+    Settings(&'a AuditRecord),
+    /// The record of an edit or a removal of its guardrails.
+    Guardrails(&'a AuditRecord),
+    /// The record of an edit of a metric that its guardrails or experiments read.
+    Metric(&'a AuditRecord),
 }
 
 /// Adds `change.flag` to the events of one log entry, for the webhooks that get none of those for the same flag.
@@ -47,16 +57,32 @@ pub(super) fn add(
             continue;
         };
 
+        let causes = causes(state, environment, &records);
         let entry = Entry {
             state,
             environment,
             last,
-            causes: causes(state, environment, &records),
+            is_edit: records.iter().copied().any(edits_flag),
+            dependents: dependents(state, environment, &causes),
+            causes,
         };
         events.extend(entry.decision_events());
         let added = entry.events(webhooks, events);
         events.extend(added);
     }
+}
+
+fn edits_flag(record: &AuditRecord) -> bool {
+    matches!(
+        AuditAction::of(record),
+        Some(
+            AuditAction::FlagArchive
+                | AuditAction::FlagImport
+                | AuditAction::FlagPromote
+                | AuditAction::FlagRevert
+                | AuditAction::FlagSet
+        )
+    )
 }
 
 fn edits_segment(record: &AuditRecord) -> bool {
@@ -87,10 +113,41 @@ fn causes<'a>(
                 causes.insert(flag.as_str(), Cause::Version(Box::new(version)));
             } else if edits_segment(record) {
                 causes.insert(flag.as_str(), Cause::Segment(record));
+            } else if AuditAction::EnvironmentSet.is_in(record) {
+                causes.insert(flag.as_str(), Cause::Settings(record));
+            } else if AuditAction::MetricSet.is_in(record) {
+                causes.entry(flag.as_str()).or_insert(Cause::Metric(record));
+            } else if selects(Guard::AUDIT_NAME, &record.action)
+                && matches!(causes.get(flag.as_str()), None | Some(Cause::Metric(_)))
+            {
+                causes.insert(flag.as_str(), Cause::Guardrails(record));
             }
         }
     }
     causes
+}
+
+/// The flags that an entry changes only through a prerequisite, each with that prerequisite.
+fn dependents<'a>(
+    state: &State,
+    environment: &str,
+    causes: &BTreeMap<&'a str, Cause<'a>>,
+) -> BTreeMap<String, &'a str> {
+    let mut dependents = BTreeMap::new();
+    for (&flag, cause) in causes {
+        let mut resting = state.resting_on(environment, flag);
+        resting.retain(|dependent| !causes.contains_key(dependent.as_str()));
+        if resting.is_empty() || matches!(cause, Cause::Guardrails(_) | Cause::Metric(_)) {
+            continue;
+        }
+        if let Cause::Version(version) = cause
+            && !state.moves_users(environment, flag, version.position)
+        {
+            continue;
+        }
+        dependents.extend(resting.into_iter().map(|dependent| (dependent, flag)));
+    }
+    dependents
 }
 
 fn version_made(
@@ -100,10 +157,11 @@ fn version_made(
     record: &AuditRecord,
 ) -> Option<FlagVersionRecord> {
     let history = state.flag_history(environment, flag)?;
-    let version = history
+    history
         .newest_first()
-        .find(|version| version.position <= record.position)?;
-    (version.position == record.position).then_some(version)
+        .skip_while(|version| version.position > record.position)
+        .take_while(|version| version.position == record.position)
+        .min_by_key(|version| version.change == ChangeKind::SetAutonomy)
 }
 
 fn id_of(principal: Option<&Principal>) -> &str {
@@ -116,7 +174,11 @@ struct Entry<'a> {
     environment: &'a str,
     /// The command's own record.
     last: &'a AuditRecord,
+    /// It writes a flag's definition, so a rollout that it ends is only a side effect.
+    is_edit: bool,
     causes: BTreeMap<&'a str, Cause<'a>>,
+    /// For each flag that requires a changed flag, directly or indirectly, that flag.
+    dependents: BTreeMap<String, &'a str>,
 }
 
 impl Entry<'_> {
@@ -142,6 +204,7 @@ impl Entry<'_> {
         let told: Vec<_> = specific
             .iter()
             .filter(|event| event.r#type != CHANGE_CANCELLED)
+            .filter(|event| !(self.is_edit && event.r#type == ROLLOUT_CANCELLED))
             .map(|event| (&event.r#type, flags_of(self.state, event)))
             .collect();
 
@@ -153,10 +216,17 @@ impl Entry<'_> {
                     flags.contains(flag) && wants_type(&webhook.value, event_type)
                 })
             };
+            // A webhook that listens to the prerequisite hears of the change there.
+            let dependents = self
+                .dependents
+                .iter()
+                .filter(|(_, prerequisite)| !self.listens_to(&webhook.value, prerequisite))
+                .map(|(dependent, _)| dependent.as_str());
             let mut flags = self
                 .causes
                 .keys()
                 .copied()
+                .chain(dependents)
                 .filter(|flag| self.listens_to(&webhook.value, flag) && !is_told(flag));
 
             for flag in flags.by_ref().take(MAX_EVENTS) {
@@ -191,8 +261,8 @@ impl Entry<'_> {
         is_named && is_of_team
     }
 
-    fn of_flag(&self, flag: &str, webhooks: Vec<String>) -> Option<WebhookEvent> {
-        let summary = match self.causes.get(flag)? {
+    fn summary(&self, flag: &str) -> Option<String> {
+        Some(match self.causes.get(flag)? {
             Cause::Version(version) => self.version_summary(flag, version),
             Cause::Segment(record) => format!(
                 "{} edited the segment {}, which {flag} uses: {}.",
@@ -200,6 +270,45 @@ impl Entry<'_> {
                 key_of(&record.resource),
                 record.detail
             ),
+            Cause::Settings(record) => format!(
+                "{} changed the environment's shared rules or hashing, which {flag} uses.{}",
+                id_of(record.principal.as_ref()),
+                self.request_reason().unwrap_or_default()
+            ),
+            Cause::Guardrails(record) => format!(
+                "{} changed the guardrails of {flag} ({}): {}.{}",
+                id_of(record.principal.as_ref()),
+                record.action,
+                record.detail,
+                self.request_reason().unwrap_or_default()
+            ),
+            Cause::Metric(record) => format!(
+                "{} edited the metric {}, by which {flag} is judged.{}",
+                id_of(record.principal.as_ref()),
+                key_of(&record.resource),
+                self.request_reason().unwrap_or_default()
+            ),
+        })
+    }
+
+    /// A sentence with the reason of the change request that the entry has applied.
+    fn request_reason(&self) -> Option<String> {
+        if !AuditAction::of(self.last)?.moves_change_request() {
+            return None;
+        }
+        let id = key_of(&self.last.resource);
+        let stored = self.state.stored::<ChangeRecord>(self.environment, id)?;
+        let reason = stored.value.request?.reason;
+        (!reason.is_empty()).then(|| format!(" Reason: {reason:.500}"))
+    }
+
+    fn of_flag(&self, flag: &str, webhooks: Vec<String>) -> Option<WebhookEvent> {
+        let summary = match self.dependents.get(flag) {
+            Some(prerequisite) => format!(
+                "{flag} requires {prerequisite}. {}",
+                self.summary(prerequisite)?
+            ),
+            None => self.summary(flag)?,
         };
 
         let id = format!("flag-{}", record_id(flag, self.last.number));

@@ -66,6 +66,11 @@ pub fn with_live_ids(mut flag: Flag, live: &Flag) -> Flag {
     definition::keep_buckets(flag, live)
 }
 
+/// Whether `flag set` would take the definition. flagd accepts more.
+fn is_settable(flag: &Flag, environment: &v1::Environment) -> bool {
+    featureops_evaluation::check(&definition::flag(flag.clone()), environment).is_ok()
+}
+
 /// Each after the entries that it needs. A cycle is left for the server to name.
 fn in_order<'a, T>(
     all: &'a BTreeMap<String, T>,
@@ -360,11 +365,18 @@ impl<'a> Plan<'a> {
     }
 
     fn add_flags(&mut self, parent: &str, file: &Definitions, live: &Definitions) {
+        let live_environment = live.environment.clone().unwrap_or_default();
         for (key, wanted) in flags_in_order(&file.flags) {
             let present = live.flags.get(key);
             let mut flag = wanted.clone();
             if let Some(present) = present {
                 flag = with_live_ids(flag, present);
+                if present.disabled_serves_off && definition::needs_serves_off(&flag, present) {
+                    flag.disabled_serves_off = true;
+                    self.notes.push(format!(
+                        "flag {key} is off, so it does not serve its safe variant; add 'disabledServesOff: true' to the file, which a new environment needs"
+                    ));
+                }
 
                 // As the server would write it. It names a fault in the split itself.
                 let mut settled = flag.clone();
@@ -411,6 +423,19 @@ impl<'a> Plan<'a> {
                 );
             }
 
+            // An import would keep the fields that an edit removes, and accept targeting that cannot be evaluated.
+            let shared = file.environment.as_ref().unwrap_or(&live_environment);
+            let stays_imported = flag.imported
+                && present.is_none_or(|live_flag| {
+                    !is_settable(&flag, shared) && !is_settable(live_flag, &live_environment)
+                });
+            if stays_imported {
+                let faults = featureops_evaluation::warnings(&flag, shared).into_iter();
+                self.notes.extend(faults.map(|(path, message)| {
+                    format!("flag {key} is imported as it is, but its {path} cannot be evaluated: {message}")
+                }));
+            }
+
             let etag = present
                 .map(|live_flag| live_flag.etag.clone())
                 .unwrap_or_default();
@@ -420,7 +445,7 @@ impl<'a> Plan<'a> {
             self.push(
                 "flags",
                 key,
-                match flag.imported || (has_buckets && present.is_none()) {
+                match stays_imported || (has_buckets && present.is_none()) {
                     // Only an import takes a split's buckets, and what flagd accepts and `flag set` does not.
                     true => Operation::ImportFlags(v1::ImportFlagsRequest {
                         parent: parent.to_owned(),
@@ -457,16 +482,31 @@ impl<'a> Plan<'a> {
 
             let present = live.guardrails.get(key);
             let etag = self.etag(present.map(|live_guard| &live_guard.etag));
-            let operation = Operation::SetGuard(v1::SetGuardRequest {
-                guard: Some(guard),
-                etag,
-                ..Default::default()
-            });
+            let write = |guard: &v1::Guard| {
+                Operation::SetGuard(v1::SetGuardRequest {
+                    guard: Some(guard.clone()),
+                    etag: etag.clone(),
+                    ..Default::default()
+                })
+            };
 
             let differs = match present.cloned().map(definition::guard) {
-                Some(present) => present != *wanted && has_effect(session, &operation).await?,
+                Some(present) => present != *wanted && has_effect(session, &write(&guard)).await?,
                 None => true,
             };
+
+            // The server would fill in the direction that the metric has before this change.
+            let is_turned = |rule: &v1::GuardRule| {
+                let directions = live.direction_of(rule).zip(file.direction_of(rule));
+                directions.is_some_and(|(before, after)| before != after)
+                    && self.operations.iter().any(|((section, metric), _)| {
+                        *section == "metrics" && *metric == rule.metric
+                    })
+            };
+            for rule in guard.rules.iter_mut().filter(|rule| is_turned(rule)) {
+                rule.higher_is_better = rule.higher_is_better.or(file.direction_of(rule));
+            }
+            let operation = write(&guard);
 
             match live.flags.get(key).and_then(hold).filter(|_| differs) {
                 Some(reason) => {

@@ -245,20 +245,10 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     }
     let named_flag = flag.clone();
 
-    if let Some(before) = before
-        .as_ref()
-        .filter(|_| args.update && mask.iter().all(|path| path != "default_variant"))
-        && let Ok(mut after) =
-            featureops_core::definition::merge(before.clone(), flag.clone(), &mask)
-        && featureops_text::internal::review::gate_by_prerequisites(before, &mut after)
+    if args.update
+        && let Some(before) = &before
     {
-        progress(
-            "note: users who fail a prerequisite get the default, so that is off now, and a last rule serves the others",
-        );
-        flag.rules = after.rules;
-        flag.default_variant = after.default_variant;
-        mask.retain(|path| path != "rules");
-        mask.extend(["rules", "default_variant"].map(str::to_owned));
+        gate_by_prerequisites(before, &mut flag, &mut mask);
     }
 
     let revives = args.update && before.as_ref().is_some_and(|stored| stored.archived);
@@ -298,6 +288,23 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     }
 
     show_written(session, &flag, verb(args.write.dry_run, "set", "would set"))
+}
+
+/// Adds what a flag's first prerequisites need in order to take effect, unless the options name the default.
+fn gate_by_prerequisites(before: &v1::Flag, flag: &mut v1::Flag, mask: &mut Vec<String>) {
+    if mask.iter().all(|path| path != "default_variant")
+        && let Ok(mut after) =
+            featureops_core::definition::merge(before.clone(), flag.clone(), mask)
+        && featureops_text::internal::review::gate_by_prerequisites(before, &mut after)
+    {
+        progress(
+            "note: users who fail a prerequisite get the default, so that is off now, and a last rule serves the others",
+        );
+        flag.rules = after.rules;
+        flag.default_variant = after.default_variant;
+        mask.retain(|path| path != "rules");
+        mask.extend(["rules", "default_variant"].map(str::to_owned));
+    }
 }
 
 /// The flag the options describe, and the fields they name.

@@ -74,6 +74,23 @@ impl DefinitionsArgs {
         }
     }
 
+    /// Refuses a flag whose answers rest on a list that the definitions lack. With `--segments` it only warns, because
+    /// `segment list` prints no list's users.
+    pub fn check_lists(&self, definitions: &Definitions, key: &str) -> Result<(), Failure> {
+        for id in definitions.missing_lists(key) {
+            let problem =
+                format!("flag {key} uses the list of the segment {id}, which is not in the file");
+            if self.segments.is_none() {
+                return Err(Failure::usage(problem)
+                    .note("name the file of its users with 'list: FILE' in place of 'hasList'"));
+            }
+            progress(&format!(
+                "warning: {problem}, so the cases take it for empty; list its users in the file of --segments with 'units: [user-1]'"
+            ));
+        }
+        Ok(())
+    }
+
     fn of_file(&self, file: &File, path: &Path, environment: &str) -> Result<Definitions, Failure> {
         let select = self.select.as_deref();
         let mut found = match (file, select.filter(|selected| *selected != environment)) {
@@ -89,7 +106,6 @@ impl DefinitionsArgs {
 
         if let Some(path) = &self.segments {
             let parsed = parse_segments(&render::read_text(path)?, environment);
-            found.unknown_lists.clear();
             (found.segments, found.units) = parsed
                 .map_err(|message| Failure::usage(format!("{}: {message}", path.display())))?;
         }
@@ -105,8 +121,6 @@ pub struct Definitions {
     pub segments: Vec<v1::Segment>,
     /// Who is on their lists, by the segment's name. A server does not say.
     units: Units,
-    /// The segments of a flags file that have a list, and do not name its file.
-    unknown_lists: Vec<String>,
     /// The shared exclusions of flags files that this environment's own rules leave out.
     pub lost_exclusions: Vec<LostExclusion>,
 }
@@ -168,16 +182,8 @@ fn of_flags_files(source: &Source, id: &str) -> Result<Definitions, Failure> {
         }
     }
 
-    let has_no_users =
-        |segment: &&v1::Segment| segment.unit_count > 0 && !units.contains_key(&segment.name);
     Ok(Definitions {
         lost_exclusions,
-        unknown_lists: file
-            .segments
-            .values()
-            .filter(has_no_users)
-            .map(|segment| key_of(&segment.name).to_owned())
-            .collect(),
         environment: file.environment.unwrap_or_else(|| v1::Environment {
             name: names::environment(id),
             ..Default::default()
@@ -367,8 +373,9 @@ impl Definitions {
             .collect()
     }
 
-    /// Refuses a flag whose answers rest on a list that these definitions lack.
-    pub fn check_lists(&self, key: &str) -> Result<(), Failure> {
+    /// The segments that a flag's answers rest on, and whose lists these definitions lack.
+    fn missing_lists(&self, key: &str) -> BTreeSet<String> {
+        let mut missing = BTreeSet::new();
         let mut flags = vec![key];
         let mut segments = Vec::new();
         let mut seen = BTreeSet::new();
@@ -396,11 +403,13 @@ impl Definitions {
         }
 
         while let Some(id) = segments.pop() {
-            if self.unknown_lists.iter().any(|segment_id| segment_id == id) {
-                return Err(Failure::usage(format!(
-                    "flag {key} uses the list of the segment {id}, which is not in the file"
-                ))
-                .note("name the file of its users with 'list: FILE' in place of 'hasList'"));
+            let lacks_list = |segment: &v1::Segment| {
+                key_of(&segment.name) == id
+                    && segment.unit_count > 0
+                    && !self.units.contains_key(&segment.name)
+            };
+            if self.segments.iter().any(lacks_list) {
+                missing.insert(id.to_owned());
             }
 
             let segment = self
@@ -417,7 +426,7 @@ impl Definitions {
             );
         }
 
-        Ok(())
+        missing
     }
 
     /// What a node would evaluate, as of log time `now_ms`.

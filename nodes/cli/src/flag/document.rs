@@ -17,6 +17,7 @@ use featureops_terminal::render;
 use featureops_terminal::session::{Session, WriteArgs, print, progress, verb};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, plural};
+use featureops_text::internal::splits::splitting_flags_text;
 use prost::Message as _;
 use tonic::metadata::MetadataValue;
 
@@ -492,11 +493,12 @@ pub async fn export(session: &Session, args: &ExportArgs) -> Result<(), Failure>
     for warning in &written.warnings {
         progress(&format!("warning: {}: {}", warning.path, warning.message));
     }
-    if written.document.contains("\"fractional\":") {
-        progress(
-            "note: a flagd client may give these percentages to other users than the nodes do. \
-             To test your code, use `featureops flag export --for-tests`",
-        );
+    if let Some(flags) = splitting_flags_text(&written.document) {
+        progress(&format!(
+            "note: a flagd client may give the percentages of {flags} to other users than the nodes do. \
+             flagd's Node.js provider does so for keys with characters beyond ASCII. \
+             To test your code, use `featureops flag export --for-tests`"
+        ));
     }
 
     match session.settings.output {

@@ -474,3 +474,330 @@ fn typescript_still_compiles_or_the_place_is_listed() {
         ["a.ts:1: `old` is no longer used, which the compiler may reject"]
     );
 }
+
+#[test]
+fn shipped_code_is_no_test_for_its_name() {
+    for (path, is_test) in [
+        ("shop/price_ab_test.py", false),
+        ("PriceABTest.kt", false),
+        ("api/src/main/java/SpeedTest.java", false),
+        ("src/main/java/shop/spec/Till.java", false),
+        ("shop/price_test.py", true),
+        ("tests/price_ab_test.py", true),
+        ("price_ab_test.go", true),
+        ("ab.test.js", true),
+        ("AbTestTest.java", true),
+        ("src/main/window.test.ts", true),
+        ("e2e/src/main/java/Till.java", true),
+    ] {
+        let found = scanned(&[(path, "ask(\"fast-pay\")")], &["fast-pay"]);
+        assert_eq!(found.scan.references[0].test, is_test, "{path}");
+    }
+}
+
+#[test]
+fn a_boolean_does_not_say_which_string_a_call_returns() {
+    let code = "if (split.getTreatment(user, 'fast-pay') === 'on') a(); else b();\n";
+    for value in ["true", "false"] {
+        let left = check(value, None, &[("a.js", code, SAME)]);
+        assert!(left[0].contains("returns a string"), "{left:?}");
+    }
+
+    assert_eq!(check("on", None, &[("a.js", code, "a();\n")]), NONE);
+    assert_eq!(check("\"true\"", None, &[("a.js", code, "b();\n")]), NONE);
+}
+
+#[test]
+fn only_a_missing_flag_client_is_a_fallback() {
+    let caller = "if (isFeatureEnabled('fast-pay', u)) a();\n";
+    let wrapper =
+        |body: &str| format!("function isFeatureEnabled(key, subject) {{\n  {body}\n}}\n");
+    let guarded = |test: &str| {
+        wrapper(&format!(
+            "if ({test}) return false;\n  return unleash.isEnabled(key);"
+        ))
+    };
+
+    for function in [
+        guarded("!subject.hasFeature('till')"),
+        guarded("!subject.isReady"),
+        guarded("!client.isPremium"),
+        guarded("!unleash || subject.plan === null"),
+        guarded("process.env.SELF_HOSTED"),
+        wrapper(
+            "let on = unleash.isEnabled(key);\n  if (subject.isStaff) on = true;\n  return on;",
+        ),
+    ] {
+        let left = check(
+            "true",
+            None,
+            &[("a.js", &format!("{function}{caller}"), SAME)],
+        );
+        assert!(left[0].contains("--wrapper"), "{function}: {left:?}");
+    }
+
+    for test in ["!unleash", "this.client === null", "!client.isReady()"] {
+        let function = guarded(test);
+        let [before, after] = [caller, "a();\n"].map(|code| format!("{function}{code}"));
+        assert_eq!(check("true", None, &[("a.js", &before, &after)]), NONE);
+    }
+}
+
+#[test]
+fn leaves_a_call_that_may_ask_for_two_flags() {
+    for name in ["isFeatureEnabled", "flags.isEnabled"] {
+        let code = format!("if ({name}('fast-pay', 'tips')) a();\n");
+        let left = check("true", None, &[("a.js", &code, SAME)]);
+        assert!(left[0].contains("another flag"), "{left:?}");
+        assert_eq!(
+            check("true", Some(name), &[("a.js", &code, "a();\n")]),
+            NONE
+        );
+    }
+}
+
+#[test]
+fn a_wrapper_that_adds_a_prefix_reads_another_flag() {
+    let code = "function isFeatureEnabled(name) { return unleash.isEnabled(`kiosk.${name}`); }\nif (isFeatureEnabled('fast-pay')) a();\n";
+    let left = check("true", None, &[("a.js", code, SAME)]);
+    assert!(
+        left.iter().any(|note| note.contains("may do more")),
+        "{left:?}"
+    );
+}
+
+#[test]
+fn a_built_key_casts_doubt_in_every_language_and_template() {
+    for file in [
+        (
+            "A.kt",
+            "if (a == \"b\" && of.getBooleanValue(\"pay-$way\", false)) a()",
+        ),
+        (
+            "A.kt",
+            "val on = ld.boolVariation(\n    \"pay-${way}\", false)",
+        ),
+        ("a.php", "<?php $of->getBooleanValue('pay-' . $way, false);"),
+        (
+            "a.swift",
+            "ld.boolVariation(forKey: \"pay-\\(way)\", defaultValue: false)",
+        ),
+        ("a.dart", "final on = ld.boolVariation('pay-$way', false);"),
+        ("a.html.erb", "<% if feature_enabled?(\"pay-#{way}\") %>"),
+        (
+            "a.vue",
+            "<template><p v-if=\"isEnabled(`pay-${way}`)\"/></template>",
+        ),
+        ("a.jsx", "const a = <Gate flagKey={`pay-${way}`} />;"),
+        (
+            "a.jsx",
+            "const a = <Feature name={`pay-${way}`} className={`tips-${way}`} />;",
+        ),
+    ] {
+        let survey = scanned(&[file], &["pay-card", "tips-jar"]);
+        assert_eq!(survey.uncertain, ["pay-card"], "{file:?}");
+        assert_eq!(survey.scan.unreferenced, ["tips-jar"], "{file:?}");
+    }
+}
+
+#[test]
+fn a_nearer_name_does_not_replace_the_imported_one() {
+    let python = |import: &str| format!("{import}\nif unleash.is_enabled(KEY):\n    a()\n");
+    for import in [
+        "from ..keys import KEY",
+        "from keys import KEY",
+        "from keys import *",
+    ] {
+        let code = python(import);
+        let files = [
+            ("keys.py", "KEY = 'tips'\n", SAME),
+            ("pay/keys.py", "KEY = 'fast-pay'\n", SAME),
+            ("pay/a.py", code.as_str(), SAME),
+        ];
+        assert!(!check("true", None, &files).is_empty(), "{import}");
+    }
+
+    let code = python("from .keys import KEY");
+    let files = [
+        ("keys.py", "KEY = 'tips'\n", SAME),
+        ("pay/keys.py", "KEY = 'fast-pay'\n", ""),
+        ("pay/a.py", code.as_str(), "a()\n"),
+    ];
+    check("true", None, &files);
+
+    let code = "import { KEY } from '@/keys';\nif (unleash.isEnabled(KEY)) a();\n";
+    let files = [
+        ("src/keys.ts", "export const KEY = 'tips';\n", SAME),
+        ("src/pay/keys.ts", "export const KEY = 'fast-pay';\n", SAME),
+        ("src/pay/a.ts", code, SAME),
+    ];
+    assert!(!check("true", None, &files).is_empty());
+}
+
+#[test]
+fn keeps_a_method_that_a_base_class_may_call() {
+    let head =
+        "class Till(Tool):\n    def _charge(self):\n        return 1\n\n    def pay(self):\n";
+    let before = format!(
+        "{head}        if unleash.is_enabled('fast-pay'):\n            return 2\n        return self._charge()\n"
+    );
+    let after = format!("{head}        return 2\n");
+    let left = check("true", None, &[("a.py", &before, &after)]);
+    assert!(left[0].contains("a base class calls it"), "{left:?}");
+}
+
+#[test]
+fn keeps_a_go_import_that_registers_something() {
+    let before = "package a\n\nimport (\n\tpg \"github.com/lib/pq\"\n\t\"shop/codecs\"\n\t\"strings\"\n)\n\n\
+        func f() {\n\tif !unleash.IsEnabled(\"fast-pay\") {\n\t\tuse(pg.Array, codecs.Old, strings.ToLower)\n\t}\n\tpay()\n}\n";
+    let after = "package a\n\nimport (\n\t_ \"github.com/lib/pq\"\n\t_ \"shop/codecs\"\n)\n\nfunc f() {\n\tpay()\n}\n";
+    let codecs = "package codecs\n\nfunc init() { register() }\n";
+    check(
+        "true",
+        None,
+        &[("a.go", before, after), ("codecs/old.go", codecs, SAME)],
+    );
+}
+
+#[test]
+fn a_field_that_others_may_set_is_no_constant() {
+    let java = |field: &str| {
+        format!(
+            "class Gate {{ {field} String key = \"fast-pay\"; void f() {{ if (unleash.isEnabled(key)) a(); }} }}\n"
+        )
+    };
+    let child = "class Tips extends Gate { Tips() { key = \"tips\"; } }\n";
+    let script = "class Gate {\n  @Input() key = 'fast-pay';\n  f() { if (unleash.isEnabled(this.key)) a(); }\n}\n";
+    let injected = java("@Value(\"${gate}\") private");
+    let inherited = java("protected");
+    for files in [
+        vec![("gate.ts", script, SAME)],
+        vec![("Gate.java", injected.as_str(), SAME)],
+        vec![
+            ("Gate.java", inherited.as_str(), SAME),
+            ("Tips.java", child, SAME),
+        ],
+    ] {
+        assert!(!check("true", None, &files).is_empty(), "{files:?}");
+    }
+}
+
+#[test]
+fn code_that_starts_like_a_comment_is_a_use() {
+    for (file, uses) in [
+        (("a.jsx", "{/* soon */} <Gate name=\"fast-pay\" />"), 1),
+        (("a.py", "x = (a\n    * rates.get('fast-pay', 1))\n"), 1),
+        (("a.jsx", "{/* fast-pay */}"), 0),
+    ] {
+        let repository = Repository::from_files([file]);
+        let found = featureops_coderefs::leftovers(&repository, &[], "fast-pay", &|_, _| {});
+        assert_eq!(found.uses.len(), uses, "{file:?}");
+    }
+}
+
+#[test]
+fn a_built_key_casts_doubt_through_a_variable_or_a_passed_wrapper() {
+    let script = "function on(key) { return of.getBooleanValue(key, false) }\non('other');\nshow(ways.map(way => 'pay-' + way).filter(on));\n";
+    for file in [
+        (
+            "A.kt",
+            "val key = \"pay-$way\"\nif (of.getBooleanValue(key, false)) a()",
+        ),
+        (
+            "a.rb",
+            "key = \"pay-#{way}\"\nof.fetch_boolean_value(flag_key: key, default_value: false)",
+        ),
+        (
+            "a.php",
+            "<?php $key = 'pay-' . $way;\n$of->getBooleanValue($key, false);",
+        ),
+        ("a.js", script),
+    ] {
+        let survey = scanned(&[file], &["pay-card", "tips-jar"]);
+        assert_eq!(survey.uncertain, ["pay-card"], "{file:?}");
+        assert_eq!(survey.scan.unreferenced, ["tips-jar"], "{file:?}");
+    }
+}
+
+#[test]
+fn a_field_that_can_be_overridden_is_no_constant() {
+    let gate = |more: &str| {
+        format!(
+            "class Gate {{\n  key = 'fast-pay';\n  f() {{ if (unleash.isEnabled(this.key)) a(); }}\n{more}\n}}\n"
+        )
+    };
+    let python = "class Gate:\n    KEY = 'fast-pay'\n    def f(self):\n        if unleash.is_enabled(self.KEY):\n            a()\nclass Tips(Gate):\n    @property\n    def KEY(self):\n        return pick()\n";
+    let csharp = "class Gate { public string Key = \"fast-pay\"; void F() { if (ld.BoolVariation(Key, u, false)) A(); } }\nclass B { Gate g = new Gate { Key = \"tips\" }; }\n";
+    for (path, text) in [
+        (
+            "a.ts",
+            gate("constructor(options) { Object.assign(this, options); }"),
+        ),
+        (
+            "a.ts",
+            gate("}\nclass Tips extends Gate { get key() { return pick(); }"),
+        ),
+        (
+            "a.ts",
+            gate("}\nclass Tips extends Gate { constructor(public key: string) { super(); }"),
+        ),
+        ("a.py", python.to_owned()),
+        ("A.cs", csharp.to_owned()),
+    ] {
+        assert!(
+            !check("true", None, &[(path, &text, SAME)]).is_empty(),
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn a_constant_of_an_outside_package_is_not_its_namesake() {
+    let code = "import { TILL } from '@acme/names';\nif (unleash.isEnabled(TILL)) a();\n";
+    let keys = "export const TILL = 'fast-pay';\n";
+    let left = check(
+        "true",
+        None,
+        &[("admin/a.ts", code, SAME), ("web/flags.ts", keys, SAME)],
+    );
+    assert!(!left.is_empty());
+}
+
+#[test]
+fn keeps_a_private_hook_of_a_typescript_base_class() {
+    let head = "class Till extends Transform {\n  private _flush() { send(); }\n  pay() {\n";
+    let before = format!(
+        "{head}    if (!unleash.isEnabled('fast-pay')) this._flush();\n    a();\n  }}\n}}\n"
+    );
+    let after = format!("{head}    a();\n  }}\n}}\n");
+    let left = check("true", None, &[("a.ts", &before, &after)]);
+    assert!(left[0].contains("a base class calls it"), "{left:?}");
+}
+
+#[test]
+fn a_check_names_a_fitting_string_in_any_call() {
+    for (code, places) in [
+        ("if gate.allows(f\"pay-{way}\"):\n    a()\n", 1),
+        ("if gate.allows(f\"ship-{way}\"):\n    a()\n", 0),
+        ("print(f\"{count}d\")\n", 0),
+    ] {
+        let repository = Repository::from_files([("a.py", code)]);
+        let found = featureops_coderefs::leftovers(&repository, &[], "pay-card", &|_, _| {});
+        assert!(found.doubts.is_empty(), "{code}");
+        assert_eq!(found.to_review.len(), places, "{code}");
+    }
+}
+
+#[test]
+fn a_package_constant_that_was_taken_for_its_namesake_is_named() {
+    let code = "import { TILL } from '@acme/web-names';\nif (unleash.isEnabled(TILL)) a();\n";
+    let keys = "export const TILL = 'fast-pay';\n";
+    let repository = Repository::from_files([("admin/a.ts", code), ("web/flags.ts", keys)]);
+
+    let removal = featureops_coderefs::remove(&repository, &[], "fast-pay", "true", &|_, _| {});
+    let found = featureops_coderefs::leftovers(&repository, &[], "pay-card", &|_, _| {});
+    for notes in [removal.dynamic, found.to_review] {
+        assert_eq!(notes.len(), 1, "{notes:?}");
+        assert!(notes[0].message.contains("@acme/web-names"), "{notes:?}");
+    }
+}

@@ -124,6 +124,9 @@ pub(crate) struct SampledUser {
     /// The flag's context, or all contexts of a user who did not request it.
     #[prost(message, repeated, tag = "5")]
     pub sent: Vec<SentContext>,
+    /// `has_requested` is only assumed.
+    #[prost(bool, tag = "6")]
+    pub has_too_many_flags: bool,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -145,6 +148,9 @@ pub struct FlagClients {
     /// The previous period and the current one.
     #[prost(message, repeated, tag = "2")]
     pub periods: Vec<ReportedVariants>,
+    /// The reads that the flag's experiment lost to a later rule, since the node started.
+    #[prost(uint64, tag = "3")]
+    pub overtaken_reads: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, prost::Message)]

@@ -62,7 +62,7 @@ pub const ALL_DROPPED: &str = r#"{"*":null}"#;
 pub const OWN_PREFIX: char = '#';
 /// Lists the segments that a user was in at their exposure.
 pub const SEGMENTS: &str = "#segments";
-/// The segments with conditions that are looked at for that.
+/// Earlier releases looked only at this many segments with conditions, the first by key.
 pub const MAX_SEGMENTS: usize = 100;
 const MAX_DEPTH: usize = 4;
 const MAX_NAME_BYTES: usize = 200;
@@ -95,6 +95,18 @@ fn is_identifier(name: &str) -> bool {
         || name.ends_with("ID")
         || PERSONAL.iter().any(|word| last.eq_ignore_ascii_case(word))
         || name.starts_with("phone")
+}
+
+/// Whether text is a boolean as a CSV file spells it. PostgreSQL writes `t` and `f`, but `f` is also a gender.
+fn spells_boolean(name: &str, text: &str) -> bool {
+    let names_gender = || {
+        let name = name.to_ascii_lowercase();
+        name.contains("gender") || name.ends_with("sex")
+    };
+
+    text.eq_ignore_ascii_case("true")
+        || text.eq_ignore_ascii_case("false")
+        || (matches!(text, "t" | "f") && !names_gender())
 }
 
 fn fits(value: &Value, in_list: bool) -> bool {
@@ -205,6 +217,22 @@ impl<'o> Object<'o> {
         }
     }
 
+    /// A list that the node makes, which is kept whole at any length. An empty one is left out.
+    #[doc(hidden)]
+    pub fn add_list<'t>(&mut self, name: &str, items: impl Iterator<Item = &'t str>) {
+        let mut items = items.peekable();
+        if items.peek().is_none() {
+            return;
+        }
+
+        self.name(name);
+        for (at, item) in items.enumerate() {
+            self.out.push(if at == 0 { '[' } else { ',' });
+            self.text(item);
+        }
+        self.out.push(']');
+    }
+
     /// The hash of an attribute that an experiment is randomized by. It is text, because JSON readers round large numbers.
     pub fn add_hash(&mut self, attribute: &str, hash: u64) {
         let (name, value) = account_property(attribute, hash);
@@ -294,7 +322,8 @@ impl Keep<'_> {
                     self.write(object, &inner.fields, name, depth + 1, seen);
                     continue;
                 }
-                Some(Kind::NumberValue(_) | Kind::BoolValue(_)) => {
+                Some(Kind::StringValue(text)) if !spells_boolean(name, text) => self.has(name),
+                Some(Kind::NumberValue(_) | Kind::BoolValue(_) | Kind::StringValue(_)) => {
                     !(is_identifier(name) || self.unwanted.contains(name)) || self.has(name)
                 }
                 _ => self.has(name),
@@ -353,5 +382,22 @@ mod tests {
         );
 
         assert_eq!(seen.not_kept, ["cart.note", "email", "tags", "userId"]);
+    }
+
+    #[test]
+    fn booleans_from_a_text_file_are_kept_like_others() {
+        let sent = serde_json::json!({"gift": "True", "trial": "f", "gender": "f", "ship_to": "NO", "smoker": "true"});
+        let fields = featureops_text::json::object(sent.as_object().unwrap().clone()).fields;
+        let mut out = String::new();
+        let mut seen = Name::default();
+        Keep {
+            listed: &[],
+            unwanted: &["smoker".to_owned()],
+            read_by_metrics: None,
+        }
+        .write(&mut Object::new(&mut out), &fields, "", 0, &mut seen);
+
+        assert_eq!(seen.kept, ["gift", "trial"]);
+        assert_eq!(seen.not_kept, ["gender", "ship_to", "smoker"]);
     }
 }

@@ -1,10 +1,11 @@
 //! Works out what a small edit makes of a flag.
 
 use crate::refusal::Hinted as _;
-use featureops_evaluation::lint;
+use featureops_evaluation::{as_float, lint};
 use featureops_proto::internal::flag::{fixed_variant, off_variant, on_variant};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::new_rule_id;
+use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
@@ -12,8 +13,8 @@ use featureops_proto::v1::{Condition, Flag, Rule};
 use featureops_text::format::key_of;
 use tonic::Status;
 
-use super::recall;
 use super::share::{ALL, Target, is_partial, names_users, parts, same_conditions, serves};
+use super::{drawing, recall};
 use crate::refusal;
 
 pub fn refuse<T>(message: String) -> Result<T, Status> {
@@ -41,29 +42,48 @@ pub fn apply_with_past(
             super::exclusion::restore_rule(&mut flag, &past, &audience.conditions);
             Ok(flag)
         }
-        Edit::TurnOn(share) if !held.archived && starts_split(held, share) => {
-            let past: Vec<Flag> = past.collect();
-            let mut share = share.clone();
-            if share.attribute.is_empty() {
-                share.attribute = recall::attribute(held, &past, &share.conditions);
-            }
-            let mut flag = turn_on(held.clone(), &share, &past, false)?;
-            recall::restore_place(&mut flag, held, &past, &share.conditions);
-            Ok(flag)
+        Edit::TurnOn(share) if !held.archived && divides(share) => {
+            divide(held, share.clone(), &Vec::from_iter(past))
         }
         _ => apply(&held.name, Some(held), edit),
     }
 }
 
-/// Whether the edit divides an audience that has one variant now.
-fn starts_split(flag: &Flag, share: &Share) -> bool {
-    let divides = !share.split.is_empty() || share.basis_points.is_some_and(|part| part < ALL);
-    // Turning on a flag that is off drops the wider rules that divided the audience.
-    let has_own_rule = flag
-        .rules
-        .iter()
-        .any(|rule| same_conditions(&rule.conditions, &share.conditions));
-    divides && (recall::is_undivided(flag, &share.conditions) || flag.disabled && !has_own_rule)
+fn divides(share: &Share) -> bool {
+    !share.split.is_empty() || share.basis_points.is_some_and(|part| part < ALL)
+}
+
+/// Gives an audience a share or a split, with the users that it had in `past`.
+fn divide(held: &Flag, mut share: Share, past: &[Flag]) -> Result<Flag, Status> {
+    let is_new_split = recall::starts_split(held, &share.conditions);
+    let given = share.attribute.clone();
+    share.attribute = drawing::attribute(held, past, &share.conditions, &given);
+
+    let recalled = if is_new_split { past } else { &[] };
+    let mut flag = turn_on(held.clone(), &share, recalled, false)?;
+
+    // Different rules can serve the values that an audience lists, and each has its own last split.
+    let audiences = parts(&flag.rules, &share.conditions);
+    for part in &audiences {
+        drawing::restore(&mut flag, held, past, part, &given);
+    }
+
+    let variant = on_variant(held)
+        .filter(|_| share.variant.is_empty())
+        .unwrap_or(&share.variant);
+
+    // A flag that was turned off at 100% has kept no split to go on from.
+    let recalls_others = !held.disabled || drawing::all_get(held, &share.conditions, variant);
+    if let Some(basis_points) = share.basis_points
+        && recalls_others
+        && !share.only
+    {
+        let wanted = (variant.as_str(), basis_points);
+        recall::restore_others(&mut flag, held, past, &share.conditions, wanted);
+        drawing::restore_ramp_partner(&mut flag, held, past, &share.conditions, variant);
+    }
+    recall::restore_place(&mut flag, held, recalled, &share.conditions);
+    Ok(flag)
 }
 
 /// The edited flag as a cluster at this feature level can store it.
@@ -344,6 +364,67 @@ fn other_variant(
     other.map(str::to_owned)
 }
 
+fn is_buckets(condition: &Condition) -> bool {
+    condition.operator() == Operator::InBuckets
+}
+
+/// The ends of the range that a condition selects, if it selects one range of buckets.
+fn bucket_range(condition: &Condition) -> Option<(f64, f64)> {
+    let options = condition.options.as_ref()?;
+    match condition.values.as_slice() {
+        [from, to] if is_buckets(condition) && !options.negate => as_float(from).zip(as_float(to)),
+        _ => None,
+    }
+}
+
+/// Whether the condition's buckets are empty, or lie outside those to which the audience is limited.
+fn misses_audience(condition: &Condition, audience: &[Condition]) -> bool {
+    let Some((from, to)) = bucket_range(condition) else {
+        return false;
+    };
+    let mut own_ranges = audience
+        .iter()
+        .filter(|present| present.options == condition.options)
+        .filter_map(bucket_range);
+
+    from >= to || own_ranges.any(|(own_from, own_to)| to <= own_from || own_to <= from)
+}
+
+/// Refuses a share behind a rule that gives some buckets of the same users the variant, as an imported rollout does.
+/// Each value that the audience lists is checked by itself.
+fn check_no_bucket_rule(flag: &Flag, variant: &str, audience: &[Condition]) -> Result<(), Status> {
+    let mut widened = flag.rules.clone();
+    for rule in widened.iter_mut().filter(|rule| serves(rule, variant)) {
+        rule.conditions
+            .retain(|condition| !is_buckets(condition) || misses_audience(condition, audience));
+    }
+
+    // The first rule for these users, if only its buckets keep it from serving them all.
+    let bucket_rule = |part: &Vec<Condition>| {
+        let first = widened
+            .iter()
+            .position(|rule| lint::covers(&rule.conditions, part))?;
+        let rule = flag.rules.get(first)?;
+        (!lint::covers(&rule.conditions, part)).then_some(rule)
+    };
+    let Some(rule) = parts(&widened, audience).iter().find_map(bucket_rule) else {
+        return Ok(());
+    };
+
+    let users = if audience.is_empty() {
+        "everyone"
+    } else {
+        "these users"
+    };
+    refuse(format!(
+        "the rule {} of {} already serves {variant} to a share of {users}, and a second share would add to it; \
+         change that rule instead",
+        rule.id,
+        key_of(&flag.name)
+    ))
+    .hint("change that rule's buckets with 'featureops flag set'")
+}
+
 fn turn_on(
     mut flag: Flag,
     share: &Share,
@@ -412,22 +493,8 @@ fn turn_on(
         share.conditions.is_empty() && basis_points == ALL && share.split.is_empty(),
     )?;
 
-    let is_bucket = |condition: &Condition| {
-        condition.operator() == featureops_proto::v1::condition::Operator::InBuckets
-    };
-    let shares_everyone = |rule: &&Rule| {
-        serves(rule, &variant) && matches!(rule.conditions.as_slice(), [only] if is_bucket(only))
-    };
-    let adds_share = share.conditions.is_empty() && basis_points < ALL && !(was_off || share.only);
-    if let Some(rule) = flag
-        .rules
-        .iter()
-        .find(shares_everyone)
-        .filter(|_| adds_share)
-    {
-        return refuse(format!(
-            "the rule {} of {key} already serves {variant} to a share of everyone, and a second share would add to it; \
-             change that rule instead", rule.id)).hint("change that rule's buckets with 'featureops flag set'");
+    if basis_points < ALL && !(was_off || share.only || names_users(&share.conditions)) {
+        check_no_bucket_rule(&flag, &variant, &share.conditions)?;
     }
 
     let other = other_variant(&flag, past, &variant, share, was_off);

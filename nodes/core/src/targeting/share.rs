@@ -104,6 +104,20 @@ pub fn parts(rules: &[Rule], conditions: &[Condition]) -> Vec<Vec<Condition>> {
     vec![conditions.to_vec()]
 }
 
+/// Lowers the weights in proportion, if they add up to more than `room`.
+fn shrink_to(entries: &mut [WeightedVariant], mut room: u32) {
+    let mut total: u32 = entries.iter().map(|entry| entry.weight_basis_points).sum();
+    for entry in entries {
+        if total <= room {
+            return;
+        }
+        let weight = entry.weight_basis_points;
+        entry.weight_basis_points = weight * room / total;
+        room -= entry.weight_basis_points;
+        total -= weight;
+    }
+}
+
 #[derive(Default)]
 pub struct Target {
     pub variant: String,
@@ -260,7 +274,7 @@ impl Target {
     }
 
     /// Keeps an existing split's order, so that users who have the variant keep it as its share grows.
-    fn serve(&self, before: Option<&Serve>) -> Serve {
+    pub(super) fn serve(&self, before: Option<&Serve>) -> Serve {
         if self.basis_points == ALL && self.split.is_empty() {
             return Serve::Variant(self.variant.clone());
         }
@@ -270,6 +284,12 @@ impl Target {
             Some(Serve::Variant(variant)) => vec![variant],
             Some(Serve::Split(split)) => {
                 split.variants.iter().map(|entry| &entry.variant).collect()
+            }
+            Some(Serve::Ramp(ramp))
+                if !ramp.otherwise.is_empty()
+                    && [&ramp.variant, &ramp.otherwise].contains(&&self.variant) =>
+            {
+                vec![&ramp.variant, &ramp.otherwise]
             }
             _ => Vec::new(),
         };
@@ -308,14 +328,19 @@ impl Target {
                     split.hashing.clone_from(&before.hashing);
                 }
 
+                // A rollout of a flag that is off compares its variant with what everyone gets now.
+                let keeps_further = self.split.is_empty() && !(self.was_off && self.is_one_rule);
                 let is_further = |weighted_variant: &&WeightedVariant| {
-                    self.split.is_empty()
+                    keeps_further
                         && weighted_variant.variant != self.variant
                         && weighted_variant.variant != *other
                 };
 
-                let further: Vec<WeightedVariant> =
+                let mut further: Vec<WeightedVariant> =
                     before.variants.iter().filter(is_further).cloned().collect();
+                if !self.was_off {
+                    shrink_to(&mut further, ALL - self.basis_points);
+                }
                 let taken: u32 = further
                     .iter()
                     .map(|weighted_variant| weighted_variant.weight_basis_points)

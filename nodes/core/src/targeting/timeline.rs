@@ -394,6 +394,13 @@ impl Timeline {
         let is_expected = |conflict: &&Conflict| self.is_meant_to_replace(change, conflict);
         let unexpected = merged.conflicts.iter().skip_while(is_expected).take(1);
         three_way::refusal(&Vec::from_iter(unexpected.cloned()))?;
+
+        if self.feature_level >= levels::EXACT_UNDO {
+            match crate::rebase::named_paths(change.update_mask.as_ref()) {
+                Some(paths) => definition::keep_meaning(&mut merged.value, &self.flag, paths),
+                None => definition::keep_meaning_of_whole(&mut merged.value, &self.flag),
+            }
+        }
         Ok(merged.value)
     }
 
@@ -409,6 +416,7 @@ impl Timeline {
         let is_expected = |conflict: &Conflict| self.is_meant_to_replace(change, conflict);
         let mut ended = partial_end::take_back(sides, paths, is_expected)?;
         let lowered = keep_lowered_shares(&mut ended.flag, &sides.base.rules, &self.flag);
+        definition::keep_meaning(&mut ended.flag, &self.flag, paths);
 
         if !ended.kept.is_empty() {
             let mut written =
@@ -487,7 +495,13 @@ impl Timeline {
         let mut remark = String::new();
         let flag = match (&schedule.intent, &schedule.action) {
             _ if self.flag.archived => return Err("the flag is archived".to_owned()),
-            (Some(end), Some(Action::Change(_))) if end.is_end => self.end(end, &mut revised)?,
+            (Some(end), Some(Action::Change(_))) if end.is_end => {
+                let mut ended = self.end(end, &mut revised)?;
+                if self.feature_level >= levels::EXACT_UNDO {
+                    definition::follow_default(&mut ended, &self.flag);
+                }
+                ended
+            }
             (Some(start), Some(Action::Change(_))) => {
                 definition::keep_buckets(self.start(start, &mut revised)?, &self.flag)
             }

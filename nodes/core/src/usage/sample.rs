@@ -45,7 +45,7 @@ const USER_BUDGET: usize = 16 * MAX_USERS;
 const USERS_BETWEEN_DIVISIONS: usize = 1_024;
 const MAX_CONTEXT_BYTES: usize = 1_024;
 /// A user who requests more flags counts as a user of all flags.
-const MAX_FLAGS_PER_USER: usize = 128;
+const MAX_FLAGS_PER_USER: usize = 1_024;
 const MAX_RULE_ATTRIBUTES: usize = 32;
 const KEYLESS_FIRST: u64 = 4_096;
 const KEYLESS_ONE_IN: u64 = 64;
@@ -72,6 +72,8 @@ struct User {
     context: Arc<[u8]>,
     /// Hashes of the requested keys. `None` stands for all flags.
     flags: Option<Vec<u32>>,
+    /// The user stands for all flags only because the list was full.
+    has_too_many_flags: bool,
     /// With the attributes that are kept only because rules read them.
     requests: Requests,
 }
@@ -154,24 +156,20 @@ impl Day {
             unit: unit(),
             context: Arc::default(),
             flags: Some(Vec::new()),
+            has_too_many_flags: false,
             requests: Requests::default(),
         });
 
         let count = self.rule_attribute_count.load(Relaxed);
         let requested_flag = flag.unwrap_or(0);
-        if !user.requests.has(requested_flag, count) {
-            // A user of all flags has one context for those that have none of their own.
-            let is_listed = user
-                .flags
-                .as_ref()
-                .is_some_and(|flags| flags.len() < MAX_FLAGS_PER_USER);
-
-            let recorded_flag = if is_listed || user.requests.has(requested_flag, 0) {
-                requested_flag
-            } else {
-                0
-            };
-
+        // Flags beyond the limit share the context of requests for all flags.
+        let has_room = user.requests.flag_count() < MAX_FLAGS_PER_USER;
+        let recorded_flag = if has_room || user.requests.has(requested_flag, 0) {
+            requested_flag
+        } else {
+            0
+        };
+        if !user.requests.has(recorded_flag, count) {
             user.requests
                 .put(recorded_flag, count, self.as_sent(context));
         }
@@ -180,7 +178,10 @@ impl Day {
             (None, _) => return,
             (Some(flags), Some(flag)) if flags.contains(&flag) => return,
             (Some(flags), Some(flag)) if flags.len() < MAX_FLAGS_PER_USER => flags.push(flag),
-            (flags, _) => *flags = None,
+            (flags, requested) => {
+                *flags = None;
+                user.has_too_many_flags = requested.is_some();
+            }
         }
 
         if let Some((mut names, sent)) = self.names.try_lock().zip(context.sent()) {
@@ -216,13 +217,17 @@ impl Day {
         )
     }
 
-    /// Takes the first requests without a targeting key, and then some.
+    /// Takes the first requests without a targeting key, and then each flag's first and some others.
     fn offer_keyless(&self, flag: Option<&str>, context: &Context<'_>) {
         let number = self.keyless_requests.fetch_add(1, Relaxed);
-        if (number < KEYLESS_FIRST || xxh3_64(&number.to_le_bytes()).is_multiple_of(KEYLESS_ONE_IN))
-            && let Some(mut keyless) = self.keyless.try_lock()
-        {
-            keyless.put(flag.map_or(0, flag_hash), self.as_sent(context));
+        let flag = flag.map_or(0, flag_hash);
+        let mark = xxh3_64(&flag.to_le_bytes());
+        let is_taken = number < KEYLESS_FIRST
+            || xxh3_64(&number.to_le_bytes()).is_multiple_of(KEYLESS_ONE_IN)
+            || !self.seen.contains(mark);
+        if is_taken && let Some(mut keyless) = self.keyless.try_lock() {
+            self.seen.insert(mark);
+            keyless.put(flag, self.as_sent(context));
         }
     }
 
@@ -262,6 +267,7 @@ impl Day {
                 hash: *hash,
                 unit: user.unit,
                 has_requested,
+                has_too_many_flags: user.has_too_many_flags,
                 ..SampledUser::default()
             };
             if (if has_requested { requesters } else { place }) < question.max_contexts {
@@ -448,6 +454,9 @@ pub struct Replayable {
     pub all_units: Vec<u64>,
     /// Different contexts that asked for the flag without a targeting key.
     pub keyless: Vec<Struct>,
+    /// The sampled users who count for the flag only because they requested too many flags to list.
+    #[doc(hidden)]
+    pub assumed_users: u64,
 }
 
 /// The samples of all environments.
@@ -650,6 +659,72 @@ mod tests {
             kept,
             object(&json!({"targetingKey": "u", "os": "linux", "org": {"plan": "pro"}}))
         );
+    }
+
+    #[test]
+    fn a_user_of_many_flags_is_no_user_of_the_others() {
+        let day = Day::new(0, Vec::new(), 1);
+        for number in 0..300 {
+            let flag = format!("flag-{number}");
+            day.offer(1, Some(&flag), &Context::empty(), || 1);
+        }
+
+        let user = |flag| {
+            day.answer(&Question::replay("production", flag))
+                .users
+                .remove(0)
+        };
+        assert!(!user("other").has_requested);
+        let last = user("flag-299");
+        assert!(last.has_requested);
+        assert_eq!(last.sent.len(), 1);
+        assert!(!last.has_too_many_flags);
+
+        for number in 0..=MAX_FLAGS_PER_USER {
+            day.offer(1, Some(&format!("more-{number}")), &Context::empty(), || 1);
+        }
+        assert!(user("other").has_too_many_flags);
+    }
+
+    #[test]
+    fn other_flags_leave_a_flag_its_context() {
+        let day = Day::new(0, vec!["os".to_owned()], 1);
+        let offer = |user: u64, flag: Option<&str>, os: &str| {
+            let sent = object(&json!({"os": os}));
+            day.offer(user << 32, flag, &Context::new(&sent), || user);
+        };
+        offer(1, None, "browser");
+        for number in 0..200 {
+            offer(2, Some(&format!("flag-{number}")), "browser");
+        }
+        for user in [1, 2] {
+            offer(user, Some("billing"), "server");
+            offer(user, Some("push"), "phone");
+        }
+
+        for (flag, os) in [("flag-199", "browser"), ("billing", "server")] {
+            let users = day.answer(&Question::replay("production", flag)).users;
+            assert_eq!(users.len(), 2);
+            for user in users {
+                let kept = Struct::decode(&*user.sent[0].context).unwrap();
+                assert_eq!(kept, object(&json!({"os": os})), "{flag}");
+            }
+        }
+    }
+
+    #[test]
+    fn other_flags_leave_room_for_requests_without_a_key() {
+        let day = Day::new(0, vec!["os".to_owned()], 1);
+        for number in 0..6_000 {
+            let sent = object(&json!({"os": number.to_string()}));
+            let flag = format!("flag-{}", number % 300);
+            day.offer_keyless(Some(&flag), &Context::new(&sent));
+        }
+        day.offer_keyless(Some("nightly"), &Context::empty());
+
+        let kept = |flag| day.answer(&Question::replay("production", flag)).keyless;
+        assert_eq!(kept("nightly").len(), 1);
+        assert_eq!(kept("flag-0").len(), 4_096 / 301);
     }
 
     #[test]

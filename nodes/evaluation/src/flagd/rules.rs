@@ -36,9 +36,9 @@ use prost_types::Value;
 use prost_types::value::Kind;
 use serde_json::{Value as Json, json};
 
-use super::extension;
 use super::segments::{Inlining, every};
 use super::value::{number_to_json, to_json};
+use super::{extension, versions};
 use crate::bound::{self, Bound};
 use crate::bucket::BUCKETS;
 use crate::ramp::Shares;
@@ -290,8 +290,9 @@ pub(super) fn by_salt<'a>(
         return split(None, stretches);
     }
     let is_reserved = slotted(&given.reserved_salt, &[(0, given.reserved_buckets)], "in");
-    let Some(is_reserved) = is_reserved.filter(|_| given.reserved_buckets > 0) else {
-        return split(Some(&given.salt), stretches);
+    let is_reserved = match is_reserved {
+        Some(condition) if given.reserved_buckets > 0 => condition,
+        _ => return split(Some(&given.salt), stretches),
     };
     let mut skipped = given.reserved_buckets;
     let others = stretches.iter().map(|(variant, length)| {
@@ -493,7 +494,21 @@ fn plain(given: &v1::Condition, x: Json, segments: &Inlining<'_, '_>) -> Option<
             return Some(Json::Bool(false));
         }
 
+        let x = match bound {
+            Bound::Date(..) if given.attribute == extended::CURRENT_TIME => {
+                json!({ "if": [is_there(&x), x, { "var": "$flagd.timestamp" }] })
+            }
+            _ => x,
+        };
+
         return by_bound(given.operator(), &x, &bound);
+    }
+
+    if let Some(sign) = bound::sign(given.operator())
+        && crate::identity::converts_key(given)
+    {
+        let as_number = ordered(sign, &x, first?)?;
+        return Some(json!({ "or": [as_number, ordered_digits(sign, &x, first?)?] }));
     }
 
     let any = |test: &dyn Fn(&Value) -> Option<Json>| {
@@ -634,12 +649,26 @@ fn ordered(operator: &str, x: &Json, bound: &Value) -> Option<Json> {
     }))
 }
 
+/// The order of a text of up to 20 digits. Each is checked, because engines differ in how they convert other text.
+fn ordered_digits(sign: &str, x: &Json, bound: &Value) -> Option<Json> {
+    const MAX_DIGITS: u8 = 20;
+    let character = |at: u8| json!({ "substr": [x, at, 1] });
+    let mut digit_or_end: Vec<String> = (0..10).map(|digit| format!("{digit}")).collect();
+    digit_or_end.push(String::new());
+
+    let mut tests = vec![is_text(x), json!({ "!==": [x, ""] })];
+    tests.extend((0..MAX_DIGITS).map(|at| json!({ "in": [character(at), digit_or_end] })));
+    tests.push(json!({ "===": [character(MAX_DIGITS), ""] }));
+    tests.push(json!({ sign: [{ "+": [x] }, number_to_json(crate::as_float(bound)?)] }));
+    Some(json!({ "and": tests }))
+}
+
 /// Engines do not agree on the order of texts, so a date's digits are compared as a number.
 fn by_bound(operator: Operator, x: &Json, bound: &Bound) -> Option<Json> {
     let sign = bound::sign(operator)?;
     let (day, start) = match bound {
         Bound::Version(version) => {
-            return Some(json!({ "and": [is_text(x), { "sem_ver": [x, sign, version] }] }));
+            return Some(json!({ "and": [is_text(x), versions::ordered(x, sign, version)] }));
         }
         Bound::Date(day, start) => (day, *start),
     };

@@ -122,3 +122,57 @@ fn no_unit_and_a_trip() {
         ]
     );
 }
+
+/// Whether a rule with this one condition matches.
+fn is_met(attribute: &str, operator: Operator, bound: Value, key: Value, now_ms: i64) -> bool {
+    let mut flag = flag();
+    flag.allocation = None;
+    flag.rules[0].conditions = vec![v1::Condition {
+        attribute: attribute.to_owned(),
+        operator: operator.into(),
+        values: vec![bound],
+        options: None,
+    }];
+
+    let compiled = compile(&flag, &v1::Environment::default()).unwrap();
+    let snapshot = Snapshot::empty().apply([compiled], 1, now_ms);
+    let attributes = Struct {
+        fields: [("targetingKey".to_owned(), key)].into(),
+    };
+    let context = Context::new(&attributes);
+    let explained = explain(&snapshot, ENVIRONMENT, FLAG, &context, now_ms);
+    explained.evaluation.variant == Some("b")
+}
+
+#[test]
+fn the_clock_stands_in_for_a_date_as_for_a_time() {
+    let midnight_ms = 1_772_323_200_000;
+    for bound in ["2026-03-01", "2026-03-01T00:00:00Z"] {
+        let has_begun = |attribute: &str, now_ms: i64| {
+            let operator = Operator::GreaterOrEqual;
+            is_met(attribute, operator, bound.into(), "ada".into(), now_ms)
+        };
+
+        assert!(has_begun("currentTime", midnight_ms), "{bound}");
+        assert!(!has_begun("currentTime", midnight_ms - 1), "{bound}");
+        assert!(!has_begun("signup", midnight_ms), "{bound}");
+    }
+}
+
+#[test]
+fn a_numeric_key_and_its_digits_meet_the_same_conditions() {
+    for (operator, bound, expected) in [
+        (Operator::Less, Value::from(500.0), true),
+        (Operator::Greater, Value::from(500.0), false),
+        (Operator::StartsWith, Value::from("31"), true),
+        (Operator::EndsWith, Value::from("1"), false),
+        (Operator::Contains, Value::from("17"), true),
+        (Operator::Matches, Value::from("[02468]$"), false),
+        (Operator::Matches, Value::from("[13579]$"), true),
+    ] {
+        for key in [Value::from(317.0), Value::from("317")] {
+            let holds = is_met("targetingKey", operator, bound.clone(), key.clone(), 0);
+            assert_eq!(holds, expected, "{key:?} {operator:?} {bound:?}");
+        }
+    }
+}

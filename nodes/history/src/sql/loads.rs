@@ -8,7 +8,10 @@ use super::Writer;
 use super::dialect::joined;
 use crate::entries::SIGN_IN;
 use crate::format::Table;
-use crate::replaced::tag;
+use crate::replaced::{LOADED_LINK, tag};
+
+/// Keeps kinds of links apart in their priorities. It exceeds every time and log position.
+const PRIORITY_STEP: i64 = 1 << 60;
 
 /// Whether `time` lies in one of these periods, which are in order.
 fn within<'a>(time: &str, periods: impl IntoIterator<Item = &'a ReplacedPeriod>) -> String {
@@ -101,11 +104,7 @@ impl Writer<'_> {
     pub(super) fn counted_exposures(&self, table: &str) -> String {
         let subject = &self.plan.subject;
         let of_phase = format!("phase = {}", subject.phase);
-        let Some(name) = subject
-            .experiments
-            .first()
-            .filter(|_| subject.is_external && table == Table::Exposures.name())
-        else {
+        let Some(name) = subject.experiments.first().filter(|_| subject.is_external) else {
             return of_phase;
         };
 
@@ -124,18 +123,39 @@ impl Writer<'_> {
             subject.period().0,
             is_of,
         );
-        let counted = joined(
-            [format!("({of_phase} and allocation_version > 0)")]
-                .into_iter()
-                .chain(loaded),
-            "or",
-            "",
-        );
+        let is_link = table == Table::Links.name();
+        let lasting = if is_link {
+            format!("({of_phase} and allocation_version <> {LOADED_LINK})")
+        } else {
+            format!("({of_phase} and allocation_version > 0)")
+        };
+        let counted = joined([lasting].into_iter().chain(loaded), "or", "");
 
         let end = subject
             .last_exposure_ms()
+            .filter(|_| !is_link)
             .map(|ms| format!("{} <= {ms}", self.dialect.milliseconds("event_time")));
         joined([counted].into_iter().chain(end), "and", "")
+    }
+
+    /// The priority of an experiment's own link: the last one decides, or that of the earliest loaded exposure.
+    pub(super) fn link_priority(&self) -> String {
+        if !self.plan.subject.is_external {
+            return "log_position".to_owned();
+        }
+        let time = self.dialect.milliseconds("event_time");
+        format!(
+            "case when allocation_version = 0 then log_position else {PRIORITY_STEP} - {time} end"
+        )
+    }
+
+    /// The priority of a user's link to the enrolled device `n`. The device that entered first decides.
+    fn entry_priority(&self) -> String {
+        if self.plan.subject.is_external {
+            format!("{PRIORITY_STEP} - n.start_ms")
+        } else {
+            "-n.start_ms".to_owned()
+        }
     }
 
     /// Selects the links in loaded rows, as `population::loaded_links` does.
@@ -145,10 +165,11 @@ impl Writer<'_> {
         let select = |event: &String| {
             [["user_hash", "anonymous_hash"], ["anonymous_hash", "user_hash"]].map(|[id, target]| {
                 let is_user = u8::from(id == "user_hash");
+                let priority = if is_user == 1 { self.entry_priority() } else { format!("-{time}") };
                 format!(
-                    "select e.{id} as id, e.{target} as linked, -{time} as priority, {is_user} as is_user from {} as e\n  \
-                     where e.environment = {}\n  \
-                     and e.{target} in (select unit from enrolled) and e.{id} not in (select unit from enrolled) and {}",
+                    "select e.{id} as id, e.{target} as linked, {priority} as priority, {is_user} as is_user from {} as e\n  \
+                     join enrolled as n on n.unit = e.{target} where e.environment = {}\n  \
+                     and e.{id} not in (select unit from enrolled) and {}",
                     self.dialect.files(&self.location.root, "events"),
                     self.dialect.literal(&subject.environment),
                     self.is_linking(event)
@@ -156,6 +177,22 @@ impl Writer<'_> {
             })
         };
         subject.linking_events.iter().flat_map(select).collect()
+    }
+
+    /// Selects the links in sign-ins, for an experiment that another system assigned. A device's yields to one in a loaded row.
+    pub(super) fn sign_in_links(&self) -> [String; 2] {
+        let dialect = self.dialect;
+        let time = dialect.milliseconds("e.event_time");
+        [("user_hash", "unit_hash", 1), ("unit_hash", "user_hash", 0)].map(|(id, target, is_user)| {
+            let priority = if is_user == 1 { self.entry_priority() } else { format!("-{time} - {PRIORITY_STEP}") };
+            format!(
+                "select e.{id} as id, e.{target} as linked, {priority} as priority, {is_user} as is_user from {} as e\n  \
+                 join enrolled as n on n.unit = e.{target} where e.environment = {} and e.kind = '{SIGN_IN}'\n  \
+                 and e.{id} not in (select unit from enrolled)",
+                dialect.files(&self.location.root, "links"),
+                dialect.literal(&self.plan.subject.environment),
+            )
+        })
     }
 
     /// Selects each user and device that a loaded row or a sign-in names together, in both directions.

@@ -75,7 +75,7 @@ pub async fn give(
         .collect();
 
     match intent.action {
-        Action::Search => search::find(caller, intent).await,
+        Action::Search => search::find(caller, intent, values).await,
         Action::Explain if users.len() > 1 && !intent.flag.is_empty() => {
             let mut response = answer(&[]);
             let (users, left_out) = Cut::new(users, MAX_USERS).into_parts();
@@ -150,7 +150,7 @@ fn status(caller: &Caller, setup: &Setup, intent: &Intent, values: &Values) -> A
     let flag = &setup.flag;
     let now = caller.now();
     let key = key_of(&flag.name);
-    let mut lines = audiences::of_flag(flag, intent, values, now);
+    let mut lines = audiences::of_flag(caller, flag, intent, values);
     lines.push(format!("{key} is {}.", search::state_text(flag, now)));
     let mut facts = vec![format!("users get: {}", describe::serving(flag, now))];
     facts.extend(setup.lines().into_iter().skip(1));

@@ -11,6 +11,7 @@ use featureops_proto::v1::{self, Experiment};
 use featureops_text::format::{count_text, digits};
 use featureops_text::internal::cut::Cut;
 use featureops_text::internal::hints::note as hinted_note;
+use featureops_text::internal::outcome::{all_users, deciding_phase, deciding_phase_text};
 use featureops_text::internal::result;
 use featureops_text::results::fallback;
 use featureops_text::words;
@@ -94,10 +95,13 @@ fn heading(experiment: &Experiment) -> String {
     } else {
         format!("; it shipped {}", experiment.shipped_variant)
     };
+    let flag = match experiment.flag.as_str() {
+        "" => String::new(),
+        flag => format!(" on {flag}"),
+    };
     format!(
-        "{} on {}, decided by {}{shipped}",
+        "{}{flag}, decided by {}{shipped}",
         word(experiment.state().as_str_name()),
-        experiment.flag,
         experiment.primary_metric
     )
 }
@@ -118,18 +122,27 @@ fn result_hints(result: &v1::ExperimentResult, findings: &[v1::HygieneFinding]) 
     hints
 }
 
-fn findings(analysis: &v1::ExperimentAnalysis, hints: &mut Vec<String>) -> Vec<String> {
+fn findings(
+    experiment: &Experiment,
+    analysis: &v1::ExperimentAnalysis,
+    hints: &mut Vec<String>,
+) -> Vec<String> {
     let found = fallback::of_analysis(analysis);
     hints.extend(result_hints(&found, &analysis.hygiene));
 
-    let users: Vec<_> = analysis
-        .arms
-        .iter()
-        .map(|arm| format!("{} {}", arm.variant, count_text(arm.units)))
-        .collect();
+    let in_ledger: u64 = analysis.arms.iter().map(|arm| arm.units).sum();
+    let users: Vec<String> = match all_users(&found, in_ledger) {
+        all if all > in_ledger => vec![count_text(all)],
+        _ => analysis
+            .arms
+            .iter()
+            .map(|arm| format!("{} {}", arm.variant, count_text(arm.units)))
+            .collect(),
+    };
 
-    let mut lines =
-        Vec::from_iter((!users.is_empty()).then(|| format!("Users: {}", users.join(", "))));
+    let phase = deciding_phase(experiment, &found, &analysis.earlier_phases);
+    let mut lines = Vec::from_iter(phase.map(deciding_phase_text));
+    lines.extend((!users.is_empty()).then(|| format!("Users: {}", users.join(", "))));
     lines.extend(result::lines(&found, analysis.log_time));
 
     lines.extend(
@@ -316,7 +329,7 @@ pub async fn report(
     let mut lines = vec![format!("{key} is {}.", heading(&experiment))];
     let mut items = match experiment.start_time {
         None => vec!["It has not started, so it has no results.".to_owned()],
-        Some(_) => findings(&analysis(caller, key).await?, hints),
+        Some(_) => findings(&experiment, &analysis(caller, key).await?, hints),
     };
 
     match experiment.start_time {

@@ -1,6 +1,7 @@
 //! Turns a change request's operations into the record that the state machine stores and applies.
 
 mod action;
+mod buckets;
 mod evidence;
 mod expand;
 pub mod file;
@@ -175,7 +176,10 @@ fn authorize(
     };
 
     if name.split('/').nth(1) != Some(&caller.environment) {
-        return Err(invalid(&format!("must all be in {}", caller.environment)));
+        return Err(invalid(&format!(
+            "must all be in {}; submit the change in the environment that it edits",
+            caller.environment
+        )));
     }
     let flag = caller.host.replica.read(|state| {
         let is_scoped = caller
@@ -323,6 +327,7 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
     if state.feature_level() >= INTENT_LEVEL {
         given.warnings = bounded(warnings.clone());
     }
+    warnings.extend(operation::ignored_dry_runs(&given.operations));
     check_rights_last(
         &state,
         &caller.principal,
@@ -361,6 +366,7 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
                 let command =
                     rollout::start_command(&after, required(start.rollout.as_ref(), "rollout")?)?;
                 warnings.extend(Box::pin(rollout::check_queries(&caller.host, &command)).await?);
+                warnings.extend(unused_warm_ups(&command));
                 Entry {
                     command: Some(command),
                     ..Entry::default()
@@ -438,6 +444,23 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
     }
 
     Ok(record)
+}
+
+/// A comparison per user counts every user from the rollout's start.
+fn unused_warm_ups(command: &Command) -> Vec<String> {
+    let Command::StartRollout(start) = command else {
+        return Vec::new();
+    };
+    let rules = start.rollout.iter().flat_map(|given| &given.guardrails);
+    rules
+        .filter(|rule| rule.per_user && rule.warm_up_seconds > 0)
+        .map(|rule| {
+            format!(
+                "The warm-up has no effect on the comparison of {} per user, which counts users from the rollout's start.",
+                rule.metric
+            )
+        })
+        .collect()
 }
 
 /// Refuses a file with a time, and too few or too many operations.

@@ -20,8 +20,8 @@ use featureops_core::refusal;
 use featureops_core::refusal::Hinted as _;
 use featureops_proto::ErrorCode;
 use featureops_proto::internal::levels;
-use featureops_proto::v1::ChangeCampaignRequest;
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::{AskStep, ChangeCampaignRequest};
 use tonic::Status;
 
 use crate::caller::Caller;
@@ -97,8 +97,29 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
     Ok(())
 }
 
+/// A warning for each step that asks for a dry run of its own. Only the whole request can be one.
+pub fn ignored_dry_runs(steps: &[AskStep]) -> Vec<String> {
+    (1_usize..)
+        .zip(steps)
+        .filter(|(_, step)| step.request.as_ref().is_some_and(is_dry_run))
+        .map(|(number, _)| {
+            format!(
+                "validate_only has no effect on operation {number}, which is applied like the others. For a dry run, set it on the whole request."
+            )
+        })
+        .collect()
+}
+
 macro_rules! operations {
     ($($variant:ident $kind:ident, $handler:ident.$method:ident, |$request:ident| $name:expr;)*) => {
+        const fn is_dry_run(operation: &Operation) -> bool {
+            match operation {
+                $(Operation::$variant(request) => request.validate_only,)*
+                Operation::ResumeCampaign(request) | Operation::StopCampaign(request) => request.validate_only,
+                Operation::EditFlag(_) | Operation::Announce(_) => false,
+            }
+        }
+
         /// Calls the operation's ordinary handler, which does not authorize it.
         pub fn call<'a>(caller: &'a Caller, operation: &Operation, request_id: String, validate_only: bool) -> BoxFuture<'a, Result<(), Status>> {
             if let Err(refused) = check_level(caller, operation) {

@@ -6,12 +6,13 @@ use featureops_core::targeting::intent::uncopied_end;
 use featureops_core::targeting::share::serves;
 use featureops_core::usage::read;
 use featureops_evaluation::lint;
-use featureops_proto::internal::flag::off_variant;
+use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::{
     AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, Guard, OnHarm, Rule,
 };
@@ -24,9 +25,12 @@ use featureops_text::internal::serving;
 use featureops_text::words;
 
 use super::action::{action, guardrails, segment_of};
+use super::buckets::added_share;
 use crate::caller::Caller;
 
 const CONTEXT_LINES: usize = 2;
+/// Leaves room in a warning for the number of the others.
+const MAX_SEGMENT_USERS: usize = 20;
 /// Bounds a review, which is stored. What is left out is counted in a warning.
 pub const MAX_FLAGS: usize = 200;
 const MAX_TEXT_BYTES: usize = 256 << 10;
@@ -146,6 +150,8 @@ pub fn of(
         review.warnings.extend(warnings);
         let lost = lost_audiences(environment, before, &old, &new);
         add_hinted(&mut review, lost);
+        add_hinted(&mut review, unreached_outsiders(&new, change));
+        review.warnings.extend(added_share(&new, change));
         review
             .warnings
             .extend(inverse_prerequisites(environment, after, &new));
@@ -252,7 +258,7 @@ fn add_segments(
         .collect();
 
     for key in segments {
-        let [old, new] = [before, after].map(|state| state.segment(environment, key));
+        let [old, new] = [before, after].map(|state| state.segment_with_users(environment, key));
         add_diff(
             review,
             &format!("Segment {key}"),
@@ -277,7 +283,7 @@ fn add_segments(
         if !users.is_empty() {
             review.warnings.push(format!(
                 "The segment {key} is used by {}.",
-                users.join(", ")
+                Cut::new(users, MAX_SEGMENT_USERS).joined(", ")
             ));
         }
     }
@@ -343,15 +349,15 @@ pub fn lacking_approver(
     state: &State,
     flags: &[String],
 ) -> Option<(String, String)> {
-    let by_team: BTreeMap<&str, &String> = flags
+    let by_team: BTreeMap<String, &String> = flags
         .iter()
-        .map(|flag| (state.team_of(flag).unwrap_or_default(), flag))
+        .map(|flag| (state.team_after_request(&caller.principal, flag), flag))
         .collect();
 
-    let teams: Vec<&str> = by_team
+    let teams: Vec<String> = by_team
         .keys()
-        .copied()
         .filter(|team| !team.is_empty())
+        .cloned()
         .collect();
 
     let remedy = if by_team.len() > 1 {
@@ -540,6 +546,42 @@ fn side_effects(
     }
 
     warnings
+}
+
+/// A ship to an audience leaves a rule for the other users. It holds like an exclusion, although nobody wrote it.
+fn unreached_outsiders(flag: &Flag, change: &ChangeRequest) -> Option<(String, String)> {
+    let rule = change.operations.iter().find_map(|step| {
+        let Some(Operation::EditFlag(request)) = &step.request else {
+            return None;
+        };
+        let share = match &request.edit {
+            Some(Edit::TurnOn(share)) if request.name == flag.name => share,
+            _ => return None,
+        };
+        let variant = Some(&share.variant)
+            .filter(|variant| !variant.is_empty())
+            .or(on_variant(flag));
+
+        let withholds = |rule: &&Rule| {
+            let both = [rule.conditions.as_slice(), share.conditions.as_slice()].concat();
+            rule.id.starts_with("outside-")
+                && variant.is_none_or(|variant| !serves(rule, variant))
+                && lint::contradiction(&both).is_none()
+        };
+        flag.rules
+            .iter()
+            .take_while(|rule| !lint::covers(&rule.conditions, &share.conditions))
+            .find(withholds)
+    })?;
+
+    let warning = format!(
+        "{}: this does not reach the users of the rule {}, which an experiment's ship has left: {}. To reach them, remove that rule.",
+        key_of(&flag.name),
+        rule.id,
+        words::rule(rule)
+    );
+    let hint = "Remove the rule with 'featureops flag set'.".to_owned();
+    Some((warning, hint))
 }
 
 /// The first rule that matches decides, so a new exclusion spares the users of the rules ahead of it.
@@ -805,29 +847,6 @@ fn conflicts(
         warnings.extend((usage > 0).then(|| {
             format!("{key} was evaluated {} in the last {USAGE_DAYS} days. Those clients will get the default in their code.", plural(usage, "time"))
         }));
-    }
-
-    for rule in &new.rules {
-        let attribute = |rule: &Rule| match &rule.serve {
-            Some(featureops_proto::v1::rule::Serve::Split(split)) => Some(split.attribute.clone()),
-            _ => None,
-        };
-
-        let before = old
-            .rules
-            .iter()
-            .find(|old_rule| old_rule.id == rule.id)
-            .and_then(attribute);
-
-        if before
-            .zip(attribute(rule))
-            .is_some_and(|(before, after)| before != after)
-        {
-            warnings.push(format!(
-                "{key}: the rule {} splits by something else now, so other users get its variants.",
-                rule.id
-            ));
-        }
     }
 
     // Turning on what is on changes nothing, but its author must still learn of a trip.

@@ -3,9 +3,9 @@
 use featureops_automation::guard::{defaults, queries, readers};
 use featureops_core::definition::{self, covers, keep_buckets};
 use featureops_core::refusal::Hinted as _;
+use featureops_core::targeting::drawing;
 use featureops_core::targeting::edit::{self, refuse};
-use featureops_core::targeting::recall;
-use featureops_core::targeting::share::{ALL, same_conditions};
+use featureops_core::targeting::share::{ALL, same_conditions, serves};
 use featureops_core::{Core, refusal};
 use featureops_guard::suggest::{refusals, with_defaults};
 use featureops_guard::wording::is_business_metric_per_event;
@@ -262,20 +262,29 @@ fn per_event_warnings(rollout: &Rollout) -> impl Iterator<Item = String> {
     })
 }
 
-/// What the audience was split by before it got one variant. Empty if it is split now, because that rule then says so itself.
-fn earlier_attribute(
-    state: &State,
-    environment: &str,
-    flag: &Flag,
-    audience: &[Condition],
-) -> String {
-    if !recall::is_undivided(flag, audience) {
-        return String::new();
+/// The flag with the rollout's variant at a share, drawn as the audience's last split was.
+fn at_stage(
+    name: &str,
+    held: Option<&Flag>,
+    past: &[Flag],
+    given: &Rollout,
+    basis_points: u32,
+) -> Result<Flag, Status> {
+    let audience = &given.conditions;
+    let attribute = held.map(|flag| drawing::attribute(flag, past, audience, &given.attribute));
+    let share = Share {
+        conditions: audience.clone(),
+        variant: given.variant.clone(),
+        attribute: attribute.unwrap_or_default(),
+        basis_points: Some(basis_points),
+        ..Share::default()
+    };
+
+    let mut flag = edit::first_stage(name, held, share)?;
+    if let Some(held) = held {
+        drawing::restore(&mut flag, held, past, audience, &given.attribute);
     }
-    let history = state.flag_history(environment, featureops_text::format::key_of(&flag.name));
-    let versions = history.iter().flat_map(|history| history.newest_first());
-    let past: Vec<Flag> = versions.filter_map(|version| version.definition).collect();
-    recall::attribute(flag, &past, audience)
+    Ok(flag)
 }
 
 fn complete(
@@ -286,31 +295,10 @@ fn complete(
 ) -> Result<Command, Status> {
     let name = Name::format(environment, Collection::Flags, key);
     let held = state.flag(environment, key);
-    let attribute = match &held {
-        Some(flag) if given.attribute.is_empty() => {
-            earlier_attribute(state, environment, flag, &given.conditions)
-        }
-        _ => given.attribute.clone(),
-    };
-    let at = |basis_points: u32| {
-        let Rollout {
-            conditions,
-            variant,
-            ..
-        } = given.clone();
-
-        edit::first_stage(
-            &name,
-            held.as_ref(),
-            Share {
-                conditions,
-                variant,
-                attribute: attribute.clone(),
-                basis_points: Some(basis_points),
-                ..Share::default()
-            },
-        )
-    };
+    let history = state.flag_history(environment, key);
+    let versions = history.iter().flat_map(|history| history.newest_first());
+    let past: Vec<Flag> = versions.filter_map(|version| version.definition).collect();
+    let at = |basis_points: u32| at_stage(&name, held.as_ref(), &past, given, basis_points);
 
     // This explains a flag or a variant that cannot have a share.
     at(1)?;
@@ -339,7 +327,7 @@ fn complete(
         .first()
         .map(|first| first.basis_points.clamp(1, ALL - 1))
     else {
-        return refuse(why_no_stage(key, &variant, present, before.trip.is_some()));
+        return refuse(why_no_stage(key, &variant, present, &before, given));
     };
 
     let mut flag = definition::flag(at(first)?);
@@ -401,7 +389,8 @@ fn complete(
 
     flag.safe_variant
         .get_or_insert_with(|| rollout.control.clone());
-    let flag = keep_buckets(flag, &before);
+    let mut flag = keep_buckets(flag, &before);
+    drawing::keep_users(&mut flag, &before, &past, &given.conditions);
     featureops_evaluation::check(&flag, &state.environment(environment))
         .map_err(refusal::uncompiled("flag"))?;
     Ok(Command::StartRollout(log::StartRollout {
@@ -412,11 +401,28 @@ fn complete(
 }
 
 /// Why a rollout has nothing to do. `present` is the variant's share today, in basis points.
-fn why_no_stage(key: &str, variant: &str, present: u32, is_tripped: bool) -> String {
+fn why_no_stage(key: &str, variant: &str, present: u32, flag: &Flag, given: &Rollout) -> String {
     let share = share_text(present);
-    if is_tripped {
+
+    // `present` leaves out the rules that serve only a part of the audience.
+    let withholds = |rule: &&Rule| {
+        let both = [rule.conditions.as_slice(), given.conditions.as_slice()].concat();
+        !serves(rule, variant) && featureops_evaluation::lint::contradiction(&both).is_none()
+    };
+    let earlier = flag
+        .rules
+        .iter()
+        .take_while(|rule| !covers(&rule.conditions, &given.conditions))
+        .find(withholds);
+
+    if flag.trip.is_some() {
         format!(
             "{key} is stopped by the kill switch or a rollback, and its rules give {variant} to {share} of these users; to release it gradually, turn it off and resume it first"
+        )
+    } else if let Some(rule) = earlier {
+        format!(
+            "the rule {} of {key} keeps its users from {variant}, and {share} of the others already get it, so no stage is left; remove or narrow that rule",
+            rule.id
         )
     } else {
         format!("{share} of these users already get {variant} of {key}, so no stage is left")

@@ -88,7 +88,9 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
             holdout, variant, ..
         } => message.names = vec![holdout.clone(), variant.clone()],
         Kind::RepeatsLoss { experiment, .. } => message.names = vec![experiment.clone()],
-        Kind::ExperimentAudienceLost { rule } => message.names = vec![rule.clone()],
+        Kind::ExperimentAudienceLost { rule } | Kind::SplitRedrawn { rule } => {
+            message.names = vec![rule.clone()];
+        }
         Kind::ExperimentRestarted { users } => message.enrolled_users = *users,
         Kind::EnrolledUsersMoved { by, users } => {
             let (cause, id) = cause(by);
@@ -117,7 +119,20 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
         Kind::TrafficMissing { gaps } => {
             message.names = gaps.iter().map(|gap| gap.node.to_string()).collect();
         }
+        Kind::RollbackDropped { decision } => {
+            "proposal".clone_into(&mut message.cause);
+            message.names = vec![decision.to_string()];
+        }
+        Kind::HiddenFromClients => "clients".clone_into(&mut message.cause),
         Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
+        Kind::ScheduleAhead { schedule, flag, .. } => {
+            "schedule_ahead".clone_into(&mut message.cause);
+            message.names = vec![schedule.clone(), flag.clone()];
+        }
+        Kind::RampAhead { flag, .. } => {
+            "ramp_ahead".clone_into(&mut message.cause);
+            message.names = vec![flag.clone()];
+        }
         Kind::Worse(_, reason) => reason.code().clone_into(&mut message.cause),
         Kind::RolloutRecounts
         | Kind::GuardrailsDisarmed
@@ -138,6 +153,7 @@ const fn cause(mover: &Mover) -> (&'static str, Option<&String>) {
         Mover::Segment(id) => ("segment", Some(id)),
         Mover::Holdout(id) => ("holdout", Some(id)),
         Mover::Split => ("split", None),
+        Mover::Clients => ("clients", None),
     }
 }
 
@@ -175,7 +191,7 @@ const fn code(kind: &Kind) -> Code {
             Code::GuardrailsRemoved
         }
         Kind::GuardrailsDisarmed => Code::GuardrailsDisarmed,
-        Kind::GuardrailPauseEnded => Code::GuardrailPauseEnded,
+        Kind::GuardrailPauseEnded | Kind::RollbackDropped { .. } => Code::GuardrailPauseEnded,
         Kind::SafeVariantLost { .. } => Code::SafeVariantLost,
         Kind::ExperimentRestarted { .. } => Code::ExperimentRestarted,
         Kind::ExperimentValueChanged { .. } => Code::ExperimentValueChanged,
@@ -185,11 +201,15 @@ const fn code(kind: &Kind) -> Code {
         Kind::EnrolledUsersMoved { .. } => Code::EnrolledUsersMoved,
         Kind::HoldoutReleased { .. } => Code::HoldoutReleased,
         Kind::TargetingRemoved { .. } => Code::TargetingRemoved,
+        Kind::SplitRedrawn { .. } => Code::SplitRedrawn,
         Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
         Kind::UnknownName { .. } => Code::UnknownName,
         Kind::WrongType { .. } => Code::WrongType,
         Kind::TrafficMissing { .. } => Code::TrafficMissing,
-        Kind::ScheduleFails { .. } => Code::CannotFinish,
+        Kind::ScheduleFails { .. }
+        | Kind::ScheduleAhead { .. }
+        | Kind::RampAhead { .. }
+        | Kind::HiddenFromClients => Code::CannotFinish,
         Kind::ScheduleReleased { .. } => Code::ScheduleReleased,
         Kind::BuiltOnDecision { .. } => Code::BuiltOnDecision,
         Kind::ExclusionKept { .. } => Code::ExclusionKept,

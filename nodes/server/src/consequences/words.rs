@@ -81,16 +81,7 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::RolloutValueChanged {
             variant,
             restarts_stage,
-        } => {
-            let effect = if *restarts_stage {
-                "and the stage starts again"
-            } else {
-                "although the stages so far have tested the old one"
-            };
-            format!(
-                "This changes the value of '{variant}' during the rollout of {flag}. Its users get the new value at once, {effect}."
-            )
-        }
+        } => new_rollout_value(flag, variant, *restarts_stage),
         Kind::GuardrailsRemoved { metrics } => format!(
             "{flag} is being released, and after this no guardrail on {} can reduce its traffic.",
             listed(&named(metrics))
@@ -101,6 +92,12 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         ),
         Kind::GuardrailsDisarmed => format!(
             "{flag} is being released, and after this its guardrails cannot roll it back by themselves, because its protection level is below Guarded."
+        ),
+        Kind::RollbackDropped { decision } => format!(
+            "Decision {decision} proposes to take traffic from {flag} because of harm. This drops the proposal."
+        ),
+        Kind::HiddenFromClients => format!(
+            "{flag} is being released, and this hides it from browsers and apps, so the release no longer reaches their users."
         ),
         Kind::GuardrailPauseEnded => format!(
             "A guardrail has paused traffic increases of {flag}. This ends the pause, and discards the evidence for it."
@@ -134,6 +131,9 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::TargetingRemoved { .. } => {
             "This removes all of the flag's JsonLogic targeting.".to_owned()
         }
+        Kind::SplitRedrawn { rule } => format!(
+            "The rule {rule} of {flag} splits users in another way now, so other users get its variants."
+        ),
         Kind::PrerequisitesIdle { on, off } => format!(
             "Users who fail a prerequisite of {flag} get its default, which is {on}. To keep them out, make {off} the default and serve {on} by a rule."
         ),
@@ -150,17 +150,16 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
                 name(metric)
             }
         ),
-        Kind::ScheduleReleased { time_ms } => format!(
-            "The scheduled change of {flag} that was due on {} no longer waits, and runs at once (schedule {id}).",
-            moment_text(Some(&timestamp(*time_ms)))
-        ),
+        Kind::ScheduleReleased { time_ms } => released_schedule(flag, id, *time_ms),
+        Kind::ScheduleAhead {
+            schedule,
+            flag,
+            time_ms,
+            changes_value,
+        } => schedule_ahead(finding, schedule, flag, *time_ms, *changes_value),
+        Kind::RampAhead { flag, by_rollout } => ramp_ahead(finding, flag, *by_rollout),
         Kind::BuiltOnDecision { variant, dependent } => built_on(finding, variant, dependent),
-        Kind::ExclusionKept { variant, decision } => match key_of(decision) {
-            "" => format!("'{variant}' stays excluded, and gets no traffic back."),
-            number => format!(
-                "'{variant}' stays excluded, because decision {number} removed it for harming a guardrail."
-            ),
-        },
+        Kind::ExclusionKept { variant, decision } => kept_exclusion(variant, decision),
         Kind::ExcludedVariantTested {
             variant,
             experiment,
@@ -170,6 +169,67 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::Ended(standing) => ended(standing),
         Kind::Worse(standing, reason) => worse(standing, reason),
     }
+}
+
+fn new_rollout_value(flag: &str, variant: &str, restarts_stage: bool) -> String {
+    let effect = if restarts_stage {
+        "and the stage starts again"
+    } else {
+        "although the stages so far have tested the old one"
+    };
+    format!(
+        "This changes the value of '{variant}' during the rollout of {flag}. Its users get the new value at once, {effect}."
+    )
+}
+
+fn kept_exclusion(variant: &str, decision: &str) -> String {
+    match key_of(decision) {
+        "" => format!("'{variant}' stays excluded, and gets no traffic back."),
+        number => format!(
+            "'{variant}' stays excluded, because decision {number} removed it for harming a guardrail."
+        ),
+    }
+}
+
+fn released_schedule(flag: &str, schedule: &str, time_ms: i64) -> String {
+    format!(
+        "The scheduled change of {flag} that was due on {} no longer waits, and runs at once (schedule {schedule}).",
+        moment_text(Some(&timestamp(time_ms)))
+    )
+}
+
+fn release_of(finding: &Finding) -> String {
+    match finding.subject.split('/').nth(2) {
+        Some("experiments") => format!("experiment {}", key_of(&finding.subject)),
+        Some("campaigns") => format!("the campaign on {}", finding.flag),
+        Some("flags") => format!("the ramp of {}", finding.flag),
+        _ => format!("the rollout of {}", finding.flag),
+    }
+}
+
+fn ramp_ahead(finding: &Finding, required_flag: &str, by_rollout: bool) -> String {
+    let cause = if by_rollout { "rollout" } else { "ramp" };
+    let release = release_of(finding);
+    format!("The {cause} of the prerequisite {required_flag} can take users out of {release}.")
+}
+
+fn schedule_ahead(
+    finding: &Finding,
+    schedule: &str,
+    scheduled_flag: &str,
+    time_ms: i64,
+    changes_value: bool,
+) -> String {
+    let release = release_of(finding);
+    let effect = if changes_value {
+        "will give a variant another value during"
+    } else {
+        "can take users out of"
+    };
+    format!(
+        "The scheduled change of {scheduled_flag} on {} {effect} {release} (schedule {schedule}).",
+        moment_text(Some(&timestamp(time_ms)))
+    )
 }
 
 fn listed(names: &[String]) -> String {
@@ -326,6 +386,9 @@ fn moved_users(finding: &Finding, mover: &Mover, users: u64) -> String {
         ),
         Mover::Holdout(id) => format!(
             "The holdout {id} also applies to {experiment}. Enrolled users whom it now holds out"
+        ),
+        Mover::Clients => format!(
+            "This hides {flag} from browsers and apps during {experiment}. Enrolled users who got it there"
         ),
         Mover::Split => {
             format!("No new phase of {experiment} begins. Enrolled users whom the new split moves")

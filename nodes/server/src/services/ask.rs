@@ -13,6 +13,7 @@ use tonic::{Request, Response};
 
 use crate::ask;
 use crate::caller::Caller;
+use crate::changes::operation::ignored_dry_runs;
 
 pub struct Asks(pub Arc<Host>);
 
@@ -29,6 +30,7 @@ impl AskService for Asks {
     async fn apply_plan(&self, request: Request<ApplyPlanRequest>) -> Reply<ApplyPlanResponse> {
         let (mut metadata, extensions, request) = request.into_parts();
         let plan = required(request.plan.clone(), "plan")?;
+        let warnings = ignored_dry_runs(&plan.steps);
 
         // Each step is a request of its own, and most of them have no field for a reason.
         let reason = audit::kept_reason(&plan.reason);
@@ -50,6 +52,9 @@ impl AskService for Asks {
             named => caller.moved_to(named, "AskService/ApplyPlan")?,
         };
 
+        if !request.request_approval {
+            Box::pin(ask::submit::check_agent_may_apply(&caller, &plan)).await?;
+        }
         if plan.flag.is_empty()
             || request.request_approval
             || ask::submit::needs_review(&caller, &plan)
@@ -59,6 +64,7 @@ impl AskService for Asks {
             response
                 .applied
                 .extend(Box::pin(ask::everywhere::apply(&caller, &plan, &request)).await?);
+            response.warnings = warnings;
             return Ok(Response::new(response));
         }
 
@@ -84,6 +90,7 @@ impl AskService for Asks {
                 .collect(),
             flag,
             pending_change: String::new(),
+            warnings,
         }))
     }
 }

@@ -7,11 +7,12 @@
 //!
 //! Everything is read from one copy of State, so that dependent flags are consistent with each other.
 
+mod prerequisites;
 mod start;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::definition::without_log;
+use featureops_core::definition::{keep_buckets, without_log};
 use featureops_core::sent::Sent;
 use featureops_core::{Write, refusal};
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
@@ -22,6 +23,11 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_serving::host::Host;
 use featureops_state::{MAX_IMPORT_BYTES, State};
+use featureops_text::format::key_of;
+use featureops_text::internal::everywhere::{
+    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_prerequisite,
+    uncopied_rollout, uncopied_shared_rule,
+};
 use prost::Message as _;
 use tonic::Status;
 
@@ -39,10 +45,56 @@ struct Promotion {
     segments: Vec<log::PromotedSegment>,
     /// Those that have other users in the target, and stay as they are.
     differing_segments: Vec<String>,
+    /// Those that are different in the target, and stay as they are.
+    shared_rules: BTreeSet<String>,
+    /// Those that decide differently in the target, and stay as they are.
+    differing_prerequisites: Vec<String>,
     /// The target's settings, if it gains shared rules.
     environment: Option<Environment>,
     remaining: usize,
     not_copied: Vec<NotCopied>,
+    /// For a change request's review.
+    warnings: Vec<String>,
+}
+
+impl Promotion {
+    fn review_warnings(&self, to: &str) -> Vec<String> {
+        let mut all = self.warnings.clone();
+        let shared_rules = self.shared_rules.iter();
+        all.extend(shared_rules.map(|name| uncopied_shared_rule(name, to)));
+        let needed = self.differing_prerequisites.iter();
+        all.extend(needed.map(|key| uncopied_prerequisite(key, to)));
+
+        let remaining = self.remaining;
+        all.extend((remaining > 0).then(|| {
+            format!("{remaining} more flags do not fit into one change. Copy them in another.")
+        }));
+        all
+    }
+
+    /// Takes along the segments that the flags need, or notes that they differ.
+    fn add_segments(
+        &mut self,
+        state: &State,
+        [from, to]: [&str; 2],
+        flags: &BTreeMap<String, Flag>,
+        replaces: bool,
+    ) {
+        for segment in state.segments_in_order(from, flags.values()) {
+            if state.is_same_segment(&segment, [from, to]) {
+                continue;
+            }
+            if replaces || state.segment(to, &segment).is_none() {
+                let pin = state.members_pin(from, &segment);
+                let can_copy =
+                    replaces || state.feature_level() >= featureops_state::changes::STRICT_LEVEL;
+                self.segments
+                    .extend(can_copy.then_some(log::PromotedSegment { segment, pin }));
+            } else {
+                self.differing_segments.push(segment);
+            }
+        }
+    }
 }
 
 /// One attempt to promote, against the target's current state.
@@ -93,21 +145,22 @@ pub async fn promote(
     let planned = host
         .beside(move || plan(&replica.copy(), &from, &to, &wanted))
         .await?;
+    let promotion = planned?;
+    // A change request has a review in place of this response.
+    featureops_core::capture::warn(promotion.review_warnings(key_of(&request.to)));
     let Promotion {
         flags,
         differences,
         against,
         segments,
         differing_segments,
+        shared_rules,
+        differing_prerequisites,
         environment,
         remaining,
         not_copied,
-    } = planned?;
-
-    // A change request has a review in place of this response.
-    featureops_core::capture::warn((remaining > 0).then(|| {
-        format!("{remaining} more flags do not fit into one change. Copy them in another.")
-    }));
+        ..
+    } = promotion;
 
     let copied_segments = segments
         .iter()
@@ -145,6 +198,8 @@ pub async fn promote(
         Some(PromoteFlagsResponse {
             copied_segments,
             differing_segments,
+            differing_shared_rules: shared_rules.into_iter().collect(),
+            differing_prerequisites,
             remaining_count: remaining as u32,
             not_copied,
             ..told(done, differences)
@@ -194,30 +249,24 @@ fn plan(
         promotion.not_copied = batch.not_copied;
         batch.flags
     } else {
-        held(state, from, &request.flags)?
+        let mut flags = held(state, from, &request.flags)?;
+        flags.values_mut().for_each(remove_audience_rule);
+        promotion.differing_prerequisites = prerequisites::different(state, [from, to], &flags);
+        flags
     };
 
     let coming: BTreeSet<&str> = held.keys().map(String::as_str).collect();
-    let replaces = request.replace_segments;
-    for segment in state.segments_in_order(from, held.values()) {
-        if state.is_same_segment(&segment, [from, to]) {
-            continue;
-        }
-        if replaces || state.segment(to, &segment).is_none() {
-            let pin = state.members_pin(from, &segment);
-            let can_copy =
-                replaces || state.feature_level() >= featureops_state::changes::STRICT_LEVEL;
-            promotion
-                .segments
-                .extend(can_copy.then_some(log::PromotedSegment { segment, pin }));
-        } else {
-            promotion.differing_segments.push(segment);
-        }
-    }
+    promotion.add_segments(state, [from, to], &held, request.replace_segments);
+    let source_environment = state.environment(from);
+    promotion.shared_rules = held
+        .values()
+        .flat_map(|flag| differing_shared_rules(flag, &source_environment, &environment))
+        .collect();
 
     for (id, source) in &held {
         let present = state.flag(to, id);
         let mut flag = moved(source, to, id, present.as_ref());
+        state.recall_promoted_hashing(to, id, &mut flag);
         if request.with_overrides {
             flag.forced.extend(source.forced.clone());
         }
@@ -262,10 +311,13 @@ fn plan(
         }
 
         let live = present.as_ref().filter(|flag| !flag.archived);
-        let mut fields = differing(live.unwrap_or(&Flag::default()), &flag);
+        let mut fields = differing(live, &flag);
         fields.retain(|field| request.with_overrides || field != "forced");
         if !fields.is_empty() || live.is_none() {
             let created = present.is_none();
+            promotion.warnings.extend(
+                uncopied_kill_switch(source, from).or_else(|| uncopied_rollout(source, from)),
+            );
             promotion.differences.push(FlagDifference {
                 flag: id.clone(),
                 created,
@@ -321,9 +373,9 @@ fn held(state: &State, from: &str, named: &[String]) -> Result<BTreeMap<String, 
     Ok(held)
 }
 
-/// The flag for the target environment, with that environment's name and user overrides.
+/// The flag for the target environment, with that environment's name, user overrides and buckets.
 fn moved(flag: &Flag, to: &str, id: &str, present: Option<&Flag>) -> Flag {
-    Flag {
+    let copied = Flag {
         name: Name::format(to, Collection::Flags, id),
         forced: present
             .map(|present| present.forced.clone())
@@ -336,12 +388,23 @@ fn moved(flag: &Flag, to: &str, id: &str, present: Option<&Flag>) -> Flag {
             _ => flag.safe_variant.clone(),
         },
         ..without_log(flag.clone())
+    };
+
+    match present {
+        Some(present) => keep_buckets(copied, present),
+        None => copied,
     }
 }
 
-/// Names of the fields by which two definitions differ.
-fn differing(one: &Flag, other: &Flag) -> Vec<String> {
-    let mut fields = featureops_proto::internal::flag::differing(one, other);
-    fields.extend((one.imported != other.imported).then(|| "imported".to_owned()));
+/// Names of the fields that writing `flag` changes.
+fn differing(live: Option<&Flag>, flag: &Flag) -> Vec<String> {
+    // The write itself names a fault in a split.
+    let mut settled = flag.clone();
+    let _ = featureops_state::settle_sticky_splits(&mut settled, live);
+
+    let nothing = Flag::default();
+    let live = live.unwrap_or(&nothing);
+    let mut fields = featureops_proto::internal::flag::differing(live, &settled);
+    fields.extend((live.imported != flag.imported).then(|| "imported".to_owned()));
     fields
 }

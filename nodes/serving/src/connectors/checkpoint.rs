@@ -8,6 +8,7 @@ use std::time::Duration;
 use featureops_actors::supervisor;
 use featureops_connectors::Result;
 use featureops_core::access::caller;
+use featureops_core::store;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{
     Batch, ConnectorCheckpoint, IngestStream, Ingested, OutboxEntry, PutRecord, reply,
@@ -15,7 +16,7 @@ use featureops_proto::log::{
 use featureops_proto::timestamp;
 use featureops_proto::v1::Connector;
 use featureops_state::State;
-use featureops_state::store::{ABSENT, CLUSTER, Resource as _, etag_at, record_name};
+use featureops_state::store::{ABSENT, CLUSTER, Resource as _, etag_at, put_record, record_name};
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -26,6 +27,7 @@ use crate::host::Host;
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
+const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_ERROR_CHARS: usize = 500;
 
 /// A connector's checkpoint as last committed.
@@ -58,9 +60,17 @@ impl Checkpoint {
             saved_at: Instant::now(),
         };
 
+        // After a long stop, the stored health says nothing until Kafka has been polled.
+        let has_backlog = matches!(job, Job::KafkaIn)
+            && host
+                .replica
+                .read(|state| state.kafka_backlog_since_ms(&settings.kafka.environment))
+                .is_some();
+
         let configure = |value: &mut ConnectorCheckpoint, status: &mut Connector| {
             status.id = id.to_owned();
             status.target = job.target(settings);
+            status.healthy &= !has_backlog;
             value.outbox_bytes = match job {
                 Job::KafkaIn => 0,
                 Job::KafkaOut => kafka_out::OUTBOX_BYTES,
@@ -89,6 +99,13 @@ impl Checkpoint {
         let mut status = value.status.take().unwrap_or_default();
         change(&mut value, &mut status);
         value.status = Some(status);
+        if self.id == Job::KafkaIn.id() {
+            let environment = &self.host.connectors.settings.kafka.environment;
+            self.host
+                .replica
+                .read(|state| state.note_kafka_progress(environment, &mut value));
+        }
+
         let name = record_name::<ConnectorCheckpoint>(CLUSTER, self.id);
         let put = PutRecord {
             name,
@@ -153,11 +170,56 @@ pub fn note_error(host: &Host, status: &mut Connector, error: &str) {
 }
 
 pub(super) async fn run(host: Arc<Host>, job: Job) {
+    let mut last_claim_error: Option<String> = None;
     loop {
         if may_run(&host) {
-            run_once(Arc::clone(&host), job).await;
+            match Checkpoint::claim(&host, job).await {
+                Ok(checkpoint) => {
+                    last_claim_error = None;
+                    run_once(Arc::clone(&host), job, checkpoint).await;
+                }
+                Err(error) => {
+                    log_claim_error(job, &error, last_claim_error.as_deref());
+                    last_claim_error = Some(error);
+                }
+            }
         }
         supervisor::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Ends the experiments' wait for Kafka once a node that does not read it leads. The offsets stay.
+///
+/// The checkpoint's age cannot show this, because it is also old after the whole cluster was down.
+pub(super) async fn release_from_kafka(host: Arc<Host>) {
+    let id = Job::KafkaIn.id();
+    loop {
+        supervisor::sleep(RELEASE_INTERVAL).await;
+        let awaited = host
+            .replica
+            .read(|state| state.stored::<ConnectorCheckpoint>(CLUSTER, id))
+            .filter(|stored| !stored.value.environment.is_empty() && may_run(&host));
+        let Some(mut stored) = awaited else { continue };
+
+        stored.value.environment.clear();
+        let status = stored.value.status.get_or_insert_default();
+        status.healthy = false;
+        note_error(&host, status, &super::not_running(id));
+
+        let command = put_record(CLUSTER, id, &stored.value, &stored.etag);
+        if let Err(error) = Box::pin(store::propose(&host.replica, id, command)).await {
+            tracing::debug!(connector = id, %error, "connector not marked as off; retrying");
+        }
+    }
+}
+
+/// Warns only of a new cause, because the claim is repeated ten times a second.
+fn log_claim_error(job: Job, error: &str, last_error: Option<&str>) {
+    let connector = job.id();
+    if last_error == Some(error) {
+        tracing::debug!(connector, %error, "connector still cannot claim its checkpoint");
+    } else {
+        tracing::warn!(connector, %error, "connector cannot claim its checkpoint; retrying");
     }
 }
 
@@ -167,10 +229,7 @@ fn may_run(host: &Host) -> bool {
         && host.replica.read(State::feature_level) >= ConnectorCheckpoint::LEVEL
 }
 
-async fn run_once(host: Arc<Host>, job: Job) {
-    let Ok(mut checkpoint) = Checkpoint::claim(&host, job).await else {
-        return;
-    };
+async fn run_once(host: Arc<Host>, job: Job, mut checkpoint: Checkpoint) {
     let work: featureops_cluster::environment::BoxFuture<'_, Result<()>> = match job {
         Job::KafkaIn => Box::pin(kafka_in::run(&host, &mut checkpoint)),
         Job::KafkaOut => Box::pin(kafka_out::run(&host, &mut checkpoint)),

@@ -5,6 +5,7 @@
 //!
 //! After a failed lookup the context names the attributes that are unknown, and a flag that reads one enrolls nobody.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -25,6 +26,7 @@ use featureops_text::json;
 use prost_types::Struct;
 use prost_types::value::Kind;
 
+use crate::fronts::context::{Overlay, is_absent};
 use crate::fronts::selector::Scope;
 use crate::host::Host;
 
@@ -62,7 +64,7 @@ pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &
     let Some(store) = &host.connectors.features else {
         return;
     };
-    let is_missing = |name: &str| store.provides(name) && !context.fields.contains_key(name);
+    let is_missing = |name: &str| store.provides(name) && is_absent(context.fields.get(name));
     if !any_uses(&host.publisher.load(), flags, key, &is_missing) {
         return;
     }
@@ -80,10 +82,10 @@ pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &
     };
 
     for (name, value) in features.iter() {
-        context
-            .fields
-            .entry(name.clone())
-            .or_insert_with(|| json::value(value.clone()));
+        if is_absent(context.fields.get(name)) {
+            let value = json::value(value.clone());
+            context.fields.insert(name.clone(), value);
+        }
     }
 
     if let Some(status) = status {
@@ -98,7 +100,7 @@ pub async fn enrich(host: &Host, flags: Flags<'_>, key: Option<&str>, context: &
 
 /// Marks those of a store's attributes as unknown that the context lacks.
 pub(crate) fn mark_unavailable<'n>(context: &mut Struct, names: impl Iterator<Item = &'n str>) {
-    let unknown = Vec::from_iter(names.filter(|name| !context.fields.contains_key(*name)));
+    let unknown = Vec::from_iter(names.filter(|name| is_absent(context.fields.get(*name))));
     context
         .fields
         .insert(UNAVAILABLE_ATTRIBUTE.to_owned(), unknown.join(",").into());
@@ -143,7 +145,7 @@ pub async fn enrich_flagd(
     if is_configured(host)
         && let Ok(scope) = host.fronts.scope(headers, extensions, "")
     {
-        let complete = host.fronts.overlay.over(context.take(), headers);
+        let complete = Overlay::of(host).over(context.take(), headers);
         enrich(
             host,
             Flags::Scope(&scope),
@@ -165,28 +167,51 @@ async fn enrich_guarded(host: &Host, batches: &mut [Guarded]) {
     let Some(store) = &host.connectors.features else {
         return;
     };
-    let mut outcomes: Vec<&mut Outcome> = Vec::new();
-    for batch in batches {
-        if batch.reads(host, &|name| store.provides(name)) {
-            outcomes.extend(batch.outcomes_mut().map(|(_, outcome)| outcome));
+    let mut reading: Vec<&mut Guarded> = batches.iter_mut().collect();
+    reading.retain(|batch| batch.reads(host, &|name| store.provides(name)));
+
+    let mut users: Vec<&str> = Vec::new();
+    for batch in &mut reading {
+        for outcome in with_usable_ids(batch) {
+            users.push(outcome.unit.as_str());
+        }
+    }
+    store.prefetch(&users).await;
+
+    for batch in reading {
+        tokio::task::coop::consume_budget().await;
+        complete(host, store, batch);
+    }
+}
+
+fn with_usable_ids(batch: &mut Guarded) -> impl Iterator<Item = &mut Outcome> {
+    let outcomes = batch.outcomes_mut().map(|(_, outcome)| outcome);
+    outcomes.filter(|outcome| outcome.unit.len() <= MAX_UNIT_BYTES)
+}
+
+/// Adds the cached attributes. A user without a cache entry had no answer from Redis, which the guardrails must know.
+fn complete(host: &Host, store: &FeatureStore, batch: &mut Guarded) {
+    let mut unknown = BTreeSet::<&str>::new();
+    let mut unchecked = 0;
+    for outcome in with_usable_ids(batch) {
+        let Some(features) = store.cached(&outcome.unit) else {
+            let names = store.attribute_names();
+            unknown.extend(names.filter(|name| is_absent(outcome.attributes.get(*name))));
+            unchecked += 1;
+            continue;
+        };
+
+        for (name, value) in features.iter() {
+            if is_absent(outcome.attributes.get(name)) {
+                let value = json::value(value.clone());
+                outcome.attributes.insert(name.clone(), value);
+            }
         }
     }
 
-    outcomes.retain(|outcome| outcome.unit.len() <= MAX_UNIT_BYTES);
-    let users: Vec<&str> = outcomes
-        .iter()
-        .map(|outcome| outcome.unit.as_str())
-        .collect();
-
-    store.prefetch(&users).await;
-    for outcome in outcomes {
-        tokio::task::coop::consume_budget().await;
-        for (name, value) in store.cached(&outcome.unit).unwrap_or_default().iter() {
-            outcome
-                .attributes
-                .entry(name.clone())
-                .or_insert_with(|| json::value(value.clone()));
-        }
+    if !unknown.is_empty() {
+        host.guards
+            .miss_lookups(batch, &|name| unknown.contains(name), unchecked);
     }
 }
 

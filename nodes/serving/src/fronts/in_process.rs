@@ -1,4 +1,5 @@
-//! Tracks the clients that sync flags from this node, to warn when they receive a flag with an experiment.
+//! Tracks the clients that sync flags from this node, to warn when they receive a flag with an experiment, or a split
+//! that they may hash differently.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -8,7 +9,9 @@ use featureops_core::usage::read::{is_read_only_in_bulk, keyless_evaluations, wr
 use featureops_proto::v1::{ExperimentStatus, HygieneFinding};
 use featureops_proto::{Collection, Name};
 use featureops_text::format::plural;
+use featureops_text::internal::splits::splitting_flags_text;
 use parking_lot::Mutex;
+use tonic::metadata::MetadataMap;
 
 use crate::fronts::selector::Scope;
 use crate::host::Host;
@@ -16,6 +19,23 @@ use crate::host::Host;
 pub const WARNING: &str = "in-process clients record no exposures, and assign other variants if their \
     `fractional` version differs from the environment's; use the provider's rpc resolver, or the \
     featureops SDK's in-process option, which reports exposures and hashes as the nodes do";
+
+/// By experiment number: the queued reads that enrolled nobody, because a rule had taken their users when they arrived.
+#[derive(Default)]
+pub(crate) struct OvertakenReads(Mutex<BTreeMap<u32, u64>>);
+
+impl OvertakenReads {
+    /// Counts one read for each number.
+    pub(crate) fn add(&self, experiments: &[u32]) {
+        for number in experiments {
+            *self.0.lock().entry(*number).or_default() += 1;
+        }
+    }
+
+    fn of(&self, experiment: u32) -> u64 {
+        self.0.lock().get(&experiment).copied().unwrap_or(0)
+    }
+}
 
 /// Open sync streams by scope.
 #[derive(Default)]
@@ -57,6 +77,25 @@ impl<'a> Stream<'a> {
         }
         self.warned = flags;
     }
+}
+
+/// Whether a sync request comes from Node.js, by the name that its gRPC library sends.
+pub(crate) fn is_node_js(metadata: &MetadataMap) -> bool {
+    let agent = metadata.get("user-agent");
+    agent.is_some_and(|agent| agent.to_str().is_ok_and(|name| name.contains("grpc-node")))
+}
+
+/// Logs the flags of a document whose splits flagd's Node.js provider may hash differently. Returns whether there are any.
+pub(crate) async fn warn_of_splits(host: &Host, document: Arc<str>) -> bool {
+    let Ok(Some(flags)) = host.beside(move || splitting_flags_text(&document)).await else {
+        return false;
+    };
+    tracing::warn!(
+        flags = flags.as_str(),
+        "a Node.js client syncs flags with a split: flagd's provider gives keys with characters beyond ASCII other \
+         variants than the nodes do; if you have such keys, use its rpc resolver or the featureops SDK"
+    );
+    true
 }
 
 impl Drop for Stream<'_> {
@@ -128,6 +167,12 @@ pub fn share_with_peers(host: &Arc<Host>) {
             let mismatches = &host.fronts.documents.mismatches;
             clients.is_synced = synced_experiments(&host).contains(&name);
             clients.periods = mismatches.of_flag(&name, host.clock.unix_ms());
+
+            let published = host.publisher.load();
+            let compiled = published.snapshot.get(environment, flag);
+            if let Some(number) = compiled.and_then(|compiled| compiled.experiment()) {
+                clients.overtaken_reads = host.fronts.documents.overtaken.of(number);
+            }
         }
         clients
     };
@@ -200,6 +245,20 @@ pub fn annotate_with(
     if let Some(text) = live.and(super::mismatches::warning(reported)) {
         status.hygiene.push(finding("variant_mismatch", text));
     }
+
+    let overtaken: u64 = gathered
+        .clients()
+        .map(|clients| clients.overtaken_reads)
+        .sum();
+    if live.is_some() && overtaken > 0 {
+        let text = format!(
+            "{} arrived after a new rule had taken their users, and enrolled nobody; those users may have seen a variant, and are missing from the result unless they enrolled earlier",
+            plural(overtaken, "queued read")
+        );
+
+        status.hygiene.push(finding("overtaken_reads", text));
+    }
+
     let start_ms = live
         .and_then(|experiment| experiment.start_time.as_ref())
         .map(featureops_proto::unix_ms);
@@ -220,4 +279,22 @@ pub fn annotate_with(
     }
 
     status
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_node_js_client_is_taken_for_one() {
+        let mut metadata = MetadataMap::new();
+        assert!(!is_node_js(&metadata));
+        for (agent, expected) in [
+            ("grpc-go/1.70.0", false),
+            ("shop grpc-node-js/1.13.4", true),
+        ] {
+            metadata.insert("user-agent", agent.parse().unwrap());
+            assert_eq!(is_node_js(&metadata), expected, "{agent}");
+        }
+    }
 }

@@ -37,6 +37,7 @@ use self::provider_rules::{Operators, Rules};
 use self::providers::Provider;
 use crate::cache::{Latest, Slots};
 use crate::fronts::changes::Follower;
+use crate::fronts::context::Overlay;
 use crate::fronts::events::{expired, expiry};
 use crate::fronts::in_process;
 use crate::fronts::outcome::bad_selector;
@@ -63,6 +64,7 @@ pub struct Documents {
     pub(crate) for_relays: Slots<String, relay::Catalog>,
     pub(crate) relayed_counts: relay::AddedCounts,
     pub(super) clients: in_process::Clients,
+    pub(crate) overtaken: in_process::OvertakenReads,
     pub(crate) mismatches: super::mismatches::Mismatches,
 }
 
@@ -128,10 +130,7 @@ impl Sync {
 
 /// The attributes that override every context. A relay has its node's.
 fn static_context(host: &Host) -> Struct {
-    match featureops_core::mirror::rules(host) {
-        Some(rules) => rules.context.clone().unwrap_or_default(),
-        None => host.fronts.overlay.values().clone(),
-    }
+    Overlay::of(host).values().clone()
 }
 
 #[tonic::async_trait]
@@ -142,6 +141,7 @@ impl FlagSyncService for Sync {
         let reports_exposures = request.get_ref().provider_id == OWN_SDK;
         let version = request.metadata().get("featureops-sync");
         let takes_status = reports_exposures && version.is_some_and(|version| version == "2");
+        let warns_of_splits = !reports_exposures && in_process::is_node_js(request.metadata());
         let provider = takes_status.then(|| Provider::of(&request));
         let scope = self.scope(request, |message| message.selector)?;
         let host = Arc::clone(&self.0);
@@ -155,6 +155,7 @@ impl FlagSyncService for Sync {
                     follower,
                     Some(static_context(&self.0)),
                     reports_exposures,
+                    warns_of_splits,
                     sender,
                 ))
             }
@@ -230,6 +231,7 @@ async fn run(
     mut follower: Follower,
     sync_context: Option<Struct>,
     reports_exposures: bool,
+    mut warns_of_splits: bool,
     sender: Sender<Result<SyncFlagsResponse, Status>>,
 ) {
     let deadline = host
@@ -275,6 +277,10 @@ async fn run(
                         sync_context: sync_context.clone(),
                     }));
 
+                    if warns_of_splits {
+                        warns_of_splits =
+                            !in_process::warn_of_splits(&host, Arc::clone(&document)).await;
+                    }
                     sent = Some(document);
                     stream.iter_mut().for_each(in_process::Stream::warn);
                 }

@@ -1,5 +1,6 @@
 //! The tracking service: turns the SDKs' local evaluations into usage and exposures, and records their outcomes.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::http::HeaderMap;
@@ -12,15 +13,16 @@ use featureops_core::publish::publisher::Published;
 use featureops_core::publish::view::View;
 use featureops_core::request::Reply;
 use featureops_core::{refusal, usage};
+use featureops_evaluation::internal::is_eligible;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{
-    ANONYMOUS_ID_ATTRIBUTE, Context, Id, RECEIPT_ATTRIBUTE, Snapshot, evaluate_flag,
+    ANONYMOUS_ID_ATTRIBUTE, CompiledFlag, Context, Id, RECEIPT_ATTRIBUTE, Snapshot, evaluate_flag,
 };
 use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
-    EventVerdict, Exposure, FactBatch, LocalEvaluation, Outcome, Reason, ReportActivityRequest,
-    ReportActivityResponse,
+    EventVerdict, Exposure, FactBatch, Flag, LocalEvaluation, Outcome, Reason,
+    ReportActivityRequest, ReportActivityResponse,
 };
 use featureops_state::BATCH_ID_LEVEL;
 use featureops_state::loads::StoppedExperiment;
@@ -37,6 +39,89 @@ use crate::services::facts::Facts;
 
 pub struct Tracking(pub Arc<Host>);
 
+/// When an experiment took new users.
+#[derive(Clone, Copy, Default)]
+struct Enrollment {
+    start_ms: i64,
+    close_ms: Option<i64>,
+}
+
+/// What tells whether the reads of a batch were served by an experiment, although its flag may have changed since.
+#[derive(Default)]
+struct Past {
+    /// A relay reports only what an experiment chose.
+    is_relayed: bool,
+    /// By experiment number.
+    enrollments: BTreeMap<u32, Enrollment>,
+    /// By flag, newest first: each definition, and when it was set.
+    definitions: BTreeMap<String, Vec<(i64, Flag)>>,
+    /// The experiment's number for each read that was dropped because of a later rule.
+    overtaken: Vec<u32>,
+}
+
+impl Past {
+    /// A flag's definition at the time of a read, and its newest one. `None` if it has not changed since.
+    fn then_and_now(
+        &mut self,
+        host: &Host,
+        flag: &CompiledFlag,
+        read_ms: i64,
+    ) -> Option<(&Flag, &Flag)> {
+        if read_ms >= flag.update_ms() {
+            return None;
+        }
+        let definitions = self
+            .definitions
+            .entry(flag.key().to_owned())
+            .or_insert_with(|| {
+                let history = host
+                    .replica
+                    .read(|state| state.flag_history(flag.environment(), flag.key()));
+                history
+                    .iter()
+                    .flat_map(|history| history.newest_first())
+                    .filter_map(|version| Some((unix_ms(&version.time?), version.definition?)))
+                    .collect()
+            })
+            .as_slice();
+
+        let (_, then) = definitions
+            .iter()
+            .find(|(time_ms, _)| *time_ms <= read_ms)?;
+        let (_, now) = definitions.first()?;
+        Some((then, now))
+    }
+
+    /// Whether a provider's read was made while its flag was off.
+    fn was_off(&mut self, host: &Host, flag: &CompiledFlag, read_ms: i64) -> bool {
+        !self.is_relayed
+            && self
+                .then_and_now(host, flag, read_ms)
+                .is_some_and(|(then, _)| then.disabled)
+    }
+
+    /// Whether a rule that serves a read's user now may have come after the read.
+    fn has_later_rule(&mut self, host: &Host, flag: &CompiledFlag, read_ms: i64) -> bool {
+        self.is_relayed
+            || self
+                .then_and_now(host, flag, read_ms)
+                .is_some_and(|(then, now)| now.rules.iter().any(|rule| !then.rules.contains(rule)))
+    }
+
+    fn enrollment(&mut self, host: &Host, number: u32) -> Enrollment {
+        *self.enrollments.entry(number).or_insert_with(|| {
+            let experiment = host
+                .replica
+                .read(|state| state.experiment_by_number(number))
+                .unwrap_or_default();
+            Enrollment {
+                start_ms: experiment.start_time.as_ref().map_or(0, unix_ms),
+                close_ms: experiment.enrollment_close_time.as_ref().map(unix_ms),
+            }
+        })
+    }
+}
+
 /// The exposure to the variant that the client served, if an experiment chose it.
 ///
 /// A value that a node evaluated comes with its receipt, which holds the arm and propensity of that moment. An in-process
@@ -49,8 +134,10 @@ async fn exposure(
     overlay: &Struct,
     local: &mut LocalEvaluation,
     ended: Option<&StoppedExperiment>,
+    past: &mut Past,
 ) -> Option<Exposure> {
     let flag = view.flag(&local.flag)?;
+    let read_ms = local.event_time.as_ref().map_or(i64::MAX, unix_ms);
     let attributes = local.context.as_mut()?;
     let is_remote = attributes.fields.contains_key(RECEIPT_ATTRIBUTE);
     let overlay = if is_remote {
@@ -70,16 +157,38 @@ async fn exposure(
         if is_remote {
             context.receipt()?.fields().experiment == number
         } else {
+            let enrollment = past.enrollment(host, number);
+            if read_ms < enrollment.start_ms || past.was_off(host, flag, read_ms) {
+                return None;
+            }
             let now = evaluate_flag(&published.snapshot, flag, &context, view.now_ms());
 
             // An experiment takes the users whom no rule has taken.
             let has_no_rule = matches!(now.reason, Reason::Default | Reason::Static);
-            now.assignment.is_some()
+
+            // The flag may have been turned off, or the enrollment closed, while the read was queued.
+            let may_be_outdated = past.is_relayed
+                || read_ms < flag.update_ms()
+                || enrollment
+                    .close_ms
+                    .is_some_and(|close_ms| read_ms <= close_ms);
+
+            // A relay that is cut off does not hear of a switch.
+            let known_ms = if past.is_relayed { i64::MIN } else { read_ms };
+            let is_assigned = now.assignment.is_some()
+                || (may_be_outdated
+                    && is_eligible(&published.snapshot, flag, &context, view.now_ms(), known_ms))
                 || ended.is_some_and(|stopped_experiment| {
                     has_no_rule
                         || stopped_experiment.is_flag_changed
                         || stopped_experiment.is_flag_tripped
-                })
+                });
+
+            let is_ruled = matches!(now.reason, Reason::TargetingMatch | Reason::Split);
+            if !is_assigned && is_ruled && past.has_later_rule(host, flag, read_ms) {
+                past.overtaken.push(number);
+            }
+            is_assigned
         }
     };
 
@@ -236,11 +345,9 @@ impl Tracking {
         is_counted: bool,
     ) -> Result<ReportActivityResponse, Status> {
         self.validate(&mut request, grant)?;
-        self.0.connectors.clocks.correct(
-            &mut request,
-            self.0
-                .plausible_time_ms(self.0.publisher.load().snapshot.log_time_ms()),
-        );
+        let log_time_ms = self.0.publisher.load().snapshot.log_time_ms();
+        let now_ms = self.0.plausible_time_ms(log_time_ms);
+        self.0.connectors.clocks.correct(&mut request, now_ms);
 
         let ReportActivityRequest {
             environment,
@@ -277,6 +384,10 @@ impl Tracking {
             false => Vec::new(),
         };
 
+        let mut past = Past {
+            is_relayed: is_counted,
+            ..Past::default()
+        };
         for (local, is_in_process) in evaluations.iter_mut().zip(&in_process) {
             local
                 .context
@@ -286,7 +397,10 @@ impl Tracking {
             let ended = stopped.iter().find(|experiment| {
                 experiment.flag == local.flag && experiment.span_ms.contains(&read_ms)
             });
-            let found = exposure(&self.0, &view, &published, &overlay, local, ended).await;
+            let found = exposure(
+                &self.0, &view, &published, &overlay, local, ended, &mut past,
+            )
+            .await;
 
             // A relay reports only what an experiment chose, and a receipt proves it.
             if found.is_some()
@@ -358,6 +472,7 @@ impl Tracking {
                 ..response
             });
         }
+        self.0.fronts.documents.overtaken.add(&past.overtaken);
         let reads = evaluations.iter().zip(in_process);
         self.count_usage(&view, &published.snapshot, reads, grant, is_counted);
         Ok(response)
@@ -416,7 +531,7 @@ impl TrackingService for Tracking {
         self.validate(&mut request, grant)?;
         let verdicts = featureops_core::ingest::validation::remove_invalid(&mut request.outcomes);
         relay
-            .track(&self.0, request, grant.map(Arc::as_ref))
+            .track(&self.0, request, headers.as_ref(), grant.map(Arc::as_ref))
             .await?;
         Ok(Response::new(ReportActivityResponse {
             verdicts,

@@ -1,5 +1,6 @@
 //! Time zones as people name them, and the instants of their local times.
 
+use featureops_proto::internal::units::DAY_MS;
 use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
@@ -129,6 +130,32 @@ pub fn named(name: &str) -> Option<TimeZone> {
     unmistakable(name).or_else(|| unmistakable(&format!("{name} time")))
 }
 
+/// The days of one zone. The default is UTC.
+#[derive(Debug, Clone, Default)]
+pub struct Calendar(Option<TimeZone>);
+
+impl Calendar {
+    /// The database's own names come first, so `EST` is a fixed offset.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        if name.is_empty() {
+            return None;
+        }
+        let zone = TimeZone::get(name).ok().or_else(|| named(name))?;
+        Some(Self(Some(zone)))
+    }
+
+    /// The local date of an instant, as days since 1970-01-01.
+    #[must_use]
+    pub fn day(&self, unix_ms: i64) -> i64 {
+        let offset_seconds = self.0.as_ref().map_or(0, |zone| {
+            Timestamp::from_millisecond(unix_ms)
+                .map_or(0, |instant| zone.to_offset(instant).seconds())
+        });
+        (unix_ms + i64::from(offset_seconds) * 1_000).div_euclid(DAY_MS)
+    }
+}
+
 /// The zones that a name in a sentence may mean. Some abbreviations have several, none of which is the usual one.
 #[must_use]
 pub fn meanings(name: &str) -> Vec<TimeZone> {
@@ -191,6 +218,21 @@ fn instant(zone: &TimeZone, local: DateTime) -> Option<Result<Timestamp, Unclear
     }))
 }
 
+/// Of a time that occurs twice, the instant at which the zone has this abbreviation: `01:30 EDT` comes before `01:30 EST`.
+fn by_abbreviation(zone: &TimeZone, unclear: &Unclear, name: &str) -> Option<Timestamp> {
+    if unclear.is_skipped {
+        return None;
+    }
+    let is_named = |instant: &Timestamp| {
+        let info = zone.to_offset_info(*instant);
+        info.abbreviation().eq_ignore_ascii_case(name.trim())
+    };
+    let offsets = unclear.offsets.iter();
+    offsets
+        .filter_map(|offset| offset.to_timestamp(unclear.local).ok())
+        .find(is_named)
+}
+
 fn local_time(text: &str) -> Option<DateTime> {
     let text = text.to_uppercase().replacen('T', " ", 1);
     let text = text.replace(" AM", "AM").replace(" PM", "PM");
@@ -211,7 +253,9 @@ pub fn moment(text: &str) -> Option<Result<Timestamp, Unclear>> {
     spaces.find_map(|(at, _)| {
         let (time, name) = text.split_at(at);
         let local = local_time(time.trim_end())?;
-        instant(&named(name)?, local)
+        let zone = named(name)?;
+        let found = instant(&zone, local)?;
+        Some(found.or_else(|unclear| by_abbreviation(&zone, &unclear, name).ok_or(unclear)))
     })
 }
 
@@ -225,6 +269,20 @@ mod tests {
             Some(Err(unclear)) => unclear.to_string(),
             None => "no time".to_owned(),
         }
+    }
+
+    #[test]
+    fn a_local_day_follows_daylight_saving() {
+        let day = |zone: &str, time: &str| {
+            let instant: Timestamp = time.parse().unwrap();
+            Calendar::named(zone).unwrap().day(instant.as_millisecond())
+                - instant.as_millisecond() / DAY_MS
+        };
+        assert_eq!(day("America/Los_Angeles", "2027-01-02T07:30:00Z"), -1);
+        assert_eq!(day("America/Los_Angeles", "2027-07-02T07:30:00Z"), 0);
+        assert_eq!(day("UTC+05:30", "2027-01-02T18:30:00Z"), 1);
+        assert_eq!(day("UTC-05", "2027-01-02T04:59:00Z"), -1);
+        assert!(Calendar::named("Europe/Atlantis").is_none());
     }
 
     #[test]
@@ -260,6 +318,8 @@ mod tests {
     fn a_skipped_or_repeated_time_is_named() {
         assert!(read("2027-03-14 02:30 ET").contains("does not exist in America/New_York"));
         assert!(read("2027-11-07 01:30 ET").contains("UTC-04 for the first, or UTC-05 for"));
+        assert_eq!(read("2027-11-07 01:30:00 EDT"), "2027-11-07T05:30:00Z");
+        assert_eq!(read("2027-11-07 01:30:00 EST"), "2027-11-07T06:30:00Z");
         assert_eq!(read("2027-11-07 01:30 UTC-04"), "2027-11-07T05:30:00Z");
     }
 

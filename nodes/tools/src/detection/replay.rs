@@ -1,6 +1,6 @@
 //! `guardrail replay`: what the live guardrail policy would have done during a recorded rollout.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
@@ -12,13 +12,14 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GuardAction, GuardArm, GuardReading, GuardRule};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
+use featureops_terminal::session::progress;
 use featureops_terminal::settings::Output;
 use featureops_terminal::table_args::in_file;
 use featureops_text::format::digits;
 use featureops_text::nearest::suggestion;
 use serde_json::{Value, json};
 
-use super::frame::time_in;
+use super::frame::{MIN_UNIX_TIME, time_in};
 use super::{FileArgs, note_count, read_rows};
 use crate::analyze::print_value;
 
@@ -104,6 +105,23 @@ struct Recording {
     metrics: Names,
     control: usize,
     minutes: Vec<Minute>,
+    /// The usual minutes from one time of the file to the next.
+    step: f64,
+}
+
+/// The median distance between sorted times, in minutes. `times` are thousandths of a minute's number or of a Unix second.
+fn usual_step(times: &[i64]) -> f64 {
+    let is_unix = times
+        .first()
+        .is_some_and(|time| *time as f64 >= MIN_UNIX_TIME * 1e3);
+    let per_minute = if is_unix { 60e3 } else { 1e3 };
+    let neighbors = times.iter().zip(times.iter().skip(1));
+    let mut steps: Vec<i64> = neighbors.map(|(before, after)| after - before).collect();
+    steps.sort_unstable();
+
+    steps
+        .get(steps.len().saturating_sub(1) / 2)
+        .map_or(1.0, |step| *step as f64 / per_minute)
 }
 
 impl Recording {
@@ -121,6 +139,9 @@ impl Recording {
         let mut minutes = BTreeMap::new();
         let mut unusable = 0;
         let mut repeated = 0;
+        let mut parts = 0;
+        let mut seen = BTreeSet::new();
+        let width = table.columns().len();
         read_rows(&mut table, |row| {
             if row.raw(arm).is_empty() || row.raw(metric).is_empty() {
                 return Err("the variant or the metric is empty".to_owned());
@@ -139,11 +160,17 @@ impl Recording {
                 cells: BTreeMap::new(),
             });
 
+            let cells: Vec<&str> = (0..width).map(|column| row.raw(column)).collect();
+            let is_copy = !seen.insert(xxhash_rust::xxh3::xxh3_64(cells.join("\0").as_bytes()));
+
             // The tolerance allows for rounded sums.
             if !moments.is_usable() || moments.sum_squares < 0.99 * moments.sum * moments.mean() {
                 unusable += 1;
-            } else if entry.cells.insert(key, moments).is_some() {
+            } else if is_copy {
                 repeated += 1;
+            } else {
+                parts += usize::from(entry.cells.contains_key(&key));
+                *entry.cells.entry(key).or_default() += moments;
             }
 
             Ok(())
@@ -154,9 +181,10 @@ impl Recording {
             unusable,
         );
 
+        note_count("rows skipped as exact copies of an earlier row", repeated);
         note_count(
-            "rows that replaced an earlier row of the same minute, variant and metric",
-            repeated,
+            "rows added to an earlier row of the same minute, variant and metric",
+            parts,
         );
 
         let control = arms.require("variant", &args.control)?;
@@ -174,8 +202,14 @@ impl Recording {
             arms,
             metrics,
             control,
+            step: usual_step(&minutes.keys().copied().collect::<Vec<i64>>()),
             minutes: minutes.into_values().collect(),
         })
+    }
+
+    /// How many of the file's times a window of so many minutes holds.
+    fn window(&self, minutes: u32) -> f64 {
+        (f64::from(minutes) / self.step).round().max(1.0)
     }
 
     fn label(&self, index: usize) -> &str {
@@ -286,6 +320,15 @@ fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
         .map(|(name, metric)| recording.measured(name, *metric, args));
 
     let metrics = metrics.collect::<Vec<_>>();
+    let window = recording.window(args.window);
+    if (recording.step - 1.0).abs() > 0.1 {
+        progress(&format!(
+            "note: the rows are {} minutes apart, so --window {} holds {window} of them; a live guardrail checks every minute",
+            digits(recording.step, 3),
+            args.window
+        ));
+    }
+
     let arms = recording.guard_arms();
     for arm in arms.iter().skip(1) {
         let per_window = |measured: &Measured| {
@@ -295,7 +338,7 @@ fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
                 .first()?
                 .events_since;
 
-            Some(events * (f64::from(args.window) / recording.minutes.len() as f64).min(1.0))
+            Some(events * (window / recording.minutes.len() as f64).min(1.0))
         };
 
         let needed = f64::from(args.min_count.max(ROLLBACK_OBSERVATIONS));
@@ -336,7 +379,7 @@ fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
         arms,
         &metrics,
         recording.minutes.len() as i64,
-        args.window.into(),
+        window as i64,
     )
 }
 
@@ -466,7 +509,8 @@ pub fn run(output: Option<Output>, args: &ReplayArgs) -> Result<(), Failure> {
             page.line(
                 Tone::Plain,
                 format!(
-                    "Replayed {minutes} minutes of {metrics} metrics against '{}'.",
+                    "Replayed {:.0} minutes of {metrics} metrics against '{}'.",
+                    minutes as f64 * recording.step,
                     args.control
                 ),
             );

@@ -1,6 +1,6 @@
 //! Reads a cell as the metrics that use its column expect it. Text files do not say what type a cell has.
 
-use featureops_datafile::values::{is_missing, is_missing_category};
+use featureops_datafile::values::{is_missing, is_missing_category, without_fraction};
 use featureops_datafile::{Row, same_name};
 use featureops_proto::v1;
 use prost_types::value::Kind;
@@ -128,6 +128,16 @@ impl Property {
         Ok(Some(match self.kind {
             Type::Number => row.number(column)?.into(),
             Type::Id if row.is_untyped(column) => row.text(column).map(without_fraction).into(),
+            // As a number, a long id would be rounded.
+            Type::Id => match row.json(column) {
+                Json::Number(id) if id.as_u64().is_some_and(|id| id >= 1 << 53) => {
+                    id.to_string().into()
+                }
+                Json::Number(id) if id.as_i64().is_some_and(|id| id <= -(1 << 53)) => {
+                    id.to_string().into()
+                }
+                other => other,
+            },
             Type::Boolean if row.is_untyped(column) => row.boolean(column)?.into(),
             _ if stands_for_none
                 && row.is_untyped(column)
@@ -138,14 +148,45 @@ impl Property {
             Type::Nested => serde_json::from_str(raw).unwrap_or_else(|_| row.json(column)),
             _ if !row.is_untyped(column) => row.json(column),
             Type::Text => raw.into(),
+            // As a number, the version 1.10 would be 1.1.
+            _ if raw.contains('.') && names_a_version(&self.name) => raw.into(),
             _ => guess(),
         }))
     }
 }
 
-/// A data frame writes the id 17 as `17.0` on a night when the column has a gap.
-pub(super) fn without_fraction(text: &str) -> &str {
-    text.strip_suffix(".0")
-        .filter(|whole| whole.bytes().all(|byte| byte.is_ascii_digit()))
-        .unwrap_or(text)
+/// Whether the name is one like `version`, `APP_VER` or `osVersion`, but not `conversion`.
+fn names_a_version(name: &str) -> bool {
+    let last_word = name
+        .rsplit(|letter: char| !letter.is_alphanumeric())
+        .next()
+        .unwrap_or_default();
+
+    name.ends_with("Version")
+        || ["version", "ver", "appversion", "release", "build"]
+            .iter()
+            .any(|word| last_word.eq_ignore_ascii_case(word))
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_datafile::{Options, Table};
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_version_stays_text_and_an_amount_is_a_number() {
+        let text = "APP_VERSION,osVersion,release,conversion,price\n2.10,17.0,1.9,2.10,2.10\n";
+        let mut table = Table::from_bytes(text, &Options::default()).unwrap();
+        let row = table.next_row().unwrap().unwrap();
+        let names = row.table().columns();
+        let read = |(column, name): (usize, &String)| {
+            let property = Property::of_column(name, names, &[]);
+            property.read(row, column, true).unwrap().unwrap()
+        };
+
+        let cells: Json = names.iter().enumerate().map(read).collect();
+        assert_eq!(cells, json!(["2.10", "17.0", "1.9", 2.1, 2.1]));
+    }
 }

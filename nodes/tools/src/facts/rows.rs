@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Row, Table};
 use featureops_proto::v1;
-use featureops_text::format::value_of_json;
 use featureops_text::nearest::suggestion;
 use prost_types::Timestamp;
 use serde_json::Value as Json;
@@ -105,6 +105,11 @@ impl Columns {
         }
     }
 
+    fn id(&self, row: Row<'_>, field: &str) -> Result<Option<String>, String> {
+        let text = self.text(row, field)?;
+        Ok(text.map(|text| without_fraction(&text).to_owned()))
+    }
+
     fn event_time(&self, row: Row<'_>) -> Result<Option<Timestamp>, String> {
         let time = |field| {
             self.index(row, field)
@@ -117,14 +122,14 @@ impl Columns {
     }
 
     fn attributes(&self, row: Row<'_>) -> Result<BTreeMap<String, prost_types::Value>, String> {
-        let mut attributes: BTreeMap<String, Json> = match self
+        let mut attributes: serde_json::Map<String, Json> = match self
             .index(row, "attributes")
             .and_then(|index| row.text(index))
         {
             Some(text) => {
                 serde_json::from_str(text).map_err(|_| "attributes must be a JSON object")?
             }
-            None => BTreeMap::new(),
+            None => serde_json::Map::new(),
         };
 
         for (name, index) in self.attributes.iter().filter(|(_, index)| row.has(*index)) {
@@ -134,10 +139,7 @@ impl Columns {
             );
         }
 
-        Ok(attributes
-            .into_iter()
-            .map(|(name, value)| (name, value_of_json(&value)))
-            .collect())
+        Ok(featureops_text::json::context(attributes).fields)
     }
 
     pub fn outcome(&self, row: Row<'_>, metric: Option<&str>) -> Result<v1::Outcome, String> {
@@ -150,12 +152,12 @@ impl Columns {
             metric: self
                 .name(row, "metric", metric)?
                 .ok_or("has no metric; add the column or --metric")?,
-            unit: self.text(row, "unit")?.ok_or("has no user")?,
+            unit: self.id(row, "unit")?.ok_or("has no user")?,
             value,
             event_time: self.event_time(row)?,
             attributes: self.attributes(row)?,
             receipt: self.text(row, "receipt")?.unwrap_or_default(),
-            id: self.text(row, "id")?.unwrap_or_default(),
+            id: self.id(row, "id")?.unwrap_or_default(),
         })
     }
 
@@ -164,7 +166,7 @@ impl Columns {
             experiment: self
                 .name(row, "experiment", experiment)?
                 .ok_or("has no experiment; add the column or --experiment")?,
-            unit: self.text(row, "unit")?.ok_or("has no user")?,
+            unit: self.id(row, "unit")?.ok_or("has no user")?,
             variant: self.name(row, "variant", None)?.ok_or("has no variant")?,
             event_time: self.event_time(row)?,
             attributes: self.attributes(row)?,
@@ -180,6 +182,7 @@ impl Columns {
 #[cfg(test)]
 mod tests {
     use featureops_datafile::Options;
+    use featureops_text::format::value_of_json;
     use serde_json::json;
 
     use super::*;

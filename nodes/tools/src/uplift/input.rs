@@ -10,7 +10,7 @@ use featureops_decision::blocks::CROSSED_SHARE_MAX;
 use featureops_decision::sample_ratio;
 use featureops_terminal::session::progress;
 use featureops_terminal::table_args::print_notes;
-use featureops_text::format::plural;
+use featureops_text::format::{count_text, plural};
 use featureops_uplift::{Column, Data, Options, Values};
 
 use super::UpliftArgs;
@@ -387,6 +387,28 @@ impl Users {
         }
     }
 
+    /// Counts missing outcomes as 0, as `analyze` does, if most are missing and none is 0. That is how a join of users
+    /// with their orders looks. Returns how many it filled.
+    fn fill_joined_outcomes(&mut self) -> usize {
+        let no_variant = self.arms.levels.get("");
+        let (missing, present): (Vec<&mut f64>, Vec<&mut f64>) = self
+            .outcomes
+            .iter_mut()
+            .zip(&self.arms.codes)
+            .filter(|(_, code)| Some(*code) != no_variant)
+            .map(|(outcome, _)| outcome)
+            .partition(|outcome| outcome.is_nan());
+
+        let has_zero = present.iter().any(|outcome| **outcome == 0.0);
+        if has_zero || present.is_empty() || missing.len() <= present.len() {
+            return 0;
+        }
+
+        let filled = missing.len();
+        missing.into_iter().for_each(|outcome| *outcome = 0.0);
+        filled
+    }
+
     /// Each user's variant and outcome, and whether outcomes are missing more often in one of the two variants.
     fn compare(&self, variants: [&str; 2]) -> (Data, bool) {
         let [control, variant] = variants.map(|name| self.arms.levels.get(name));
@@ -416,12 +438,39 @@ impl Users {
     }
 }
 
+/// Names a split that is not equal. A file does not say what was planned, and unequal splits are common, so it cannot block.
+fn split_note(data: &Data, options: &Options) -> Option<String> {
+    let users = |is_treated: bool| {
+        let rows = data.treated.iter().zip(&data.outcomes);
+        rows.filter(|(treated, outcome)| **treated == is_treated && !outcome.is_nan())
+            .count() as u64
+    };
+    let in_control = users(false);
+    let in_variant = users(true);
+    let p_value = sample_ratio::p_value(&[sample_ratio::Shares {
+        units: &[in_control, in_variant],
+        expected: &[0.5, 0.5],
+    }])?;
+
+    (p_value < sample_ratio::ALPHA).then(|| {
+        format!(
+            "'{}' has {} users and '{}' has {}. Unless that split was planned and never changed, this is a sample ratio mismatch, \
+             and the effects and the advice are unreliable. Check it with 'featureops srm --users {in_control},{in_variant}', and add --weights if the planned split was unequal.",
+            options.control,
+            count_text(in_control),
+            options.treatment,
+            count_text(in_variant)
+        )
+    })
+}
+
 pub fn read(args: &UpliftArgs) -> Result<Input, String> {
     let model = &args.model;
     let (mut table, layout) = open(args)?;
     let mut users = Users::read(args, &mut table, &layout)?;
     let columns = std::mem::take(&mut users.columns);
     let ids = std::mem::take(&mut users.ids);
+    let filled = users.fill_joined_outcomes();
     print_notes(&table);
 
     let names: Vec<&str> = users
@@ -469,7 +518,15 @@ pub fn read(args: &UpliftArgs) -> Result<Input, String> {
         seed: args.seed,
     };
 
-    let mut notes = screen_features(&mut data, &options, are_chosen);
+    let mut notes = Vec::from_iter(split_note(&data, &options));
+    notes.extend(screen_features(&mut data, &options, are_chosen));
+    if filled > 0 {
+        notes.push(format!(
+            "{} is missing for {} and never 0, so missing counts as 0. To leave those users out, remove their rows.",
+            args.outcome,
+            plural(filled as u64, "user")
+        ));
+    }
     if is_unevenly_missing {
         notes.push(format!(
             "{} is missing more often in one variant, so the remaining users are not comparable. If missing means 0, write 0.",

@@ -305,3 +305,175 @@ fn a_copy_brings_named_users_only_on_request() {
         }
     });
 }
+
+const PROMOTE: &str = "environment promote --from staging --to production --flag cart";
+
+#[test]
+fn a_copy_of_a_stopped_flag_says_that_it_is_not_stopped() {
+    with_cart(|_, admin| {
+        let staging = admin.working_in("staging");
+        admin.run("flag off cart");
+        staging.run("flag on cart");
+        staging.run("trip cart --reason broken");
+
+        let warning = "The kill switch of cart is on in staging";
+        let request = format!("change submit --reason test --dry-run -- {PROMOTE}");
+        assert_says(&admin.run(&request), warning);
+        assert_says(&admin.attempt(PROMOTE).stderr, warning);
+    });
+}
+
+#[test]
+fn a_copy_leaves_an_experiments_audience_behind() {
+    with_cart(|_, admin| {
+        let staging = admin.working_in("staging");
+        staging.run("flag on cart");
+        staging.run("metric set buy --kind proportion --direction higher");
+        staging.run(r#"experiment run cart --metric buy --for 'country = "DE"'"#);
+        assert_eq!(flag(admin, "staging", "cart").rules.len(), 1);
+
+        admin.run(PROMOTE);
+        assert_eq!(flag(admin, "production", "cart").rules, []);
+    });
+}
+
+#[test]
+fn a_copied_share_keeps_the_targets_users_under_another_rule_id() {
+    with_cart(|_, admin| {
+        let split = r#"always -> split on=25%,off=75% hashed unleash "cart""#;
+        admin.run(&format!("flag set cart --update --rule '{split}'"));
+        let has_flag = |user: &String| variant(admin, "production", "cart", user) == "on";
+        let users = (0..60).map(|number| format!("user-{number}"));
+        let first: Vec<String> = users.filter(has_flag).collect();
+        assert!(first.len() > 5);
+
+        let staging = admin.working_in("staging");
+        staging.run(r#"flag on cart --for 'plan = "pro"'"#);
+        staging.run("flag on cart --share 30%");
+        admin.run(PROMOTE);
+        assert!(first.iter().all(has_flag));
+        assert_says(&admin.run(PROMOTE), "no differences");
+    });
+}
+
+const FLAGD: &str = r#"{"flags": {"banner": {
+    "state": "ENABLED", "variants": {"on": true, "off": false}, "defaultVariant": "off",
+    "targeting": {"if": [{"in": [{"var": "country"}, ["DE"]]}, "on", null]}
+}}}"#;
+
+#[test]
+fn a_copy_of_an_imported_flag_replaces_what_it_says() {
+    with_cart(|story, admin| {
+        let import = format!("flag import {}", story.file("flagd.json", FLAGD));
+        admin.run(&import);
+        admin.working_in("staging").run(&import);
+        admin.run("flag set banner --update --client --owner shop");
+
+        admin.run("environment promote --from staging --to production --flag banner");
+        let copy = flag(admin, "production", "banner");
+        assert_eq!((copy.for_clients, copy.owner.as_str()), (false, ""));
+    });
+}
+
+#[test]
+fn a_file_edits_an_imported_flag_as_it_does_any_other() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run(&format!("flag import {}", story.file("flagd.json", FLAGD)));
+        let exported = operator.run("export");
+        let apply = |text: &str| format!("apply {}", story.file("flags.yaml", text));
+
+        let typo = operator.attempt(&apply(&exported.replace("- in:", "- inn:")));
+        assert_ne!(typo.exit_code, 0, "{}", typo.stdout);
+        assert_eq!(variant(&operator, "production", "banner", "ada"), "off");
+
+        let public = exported.replace("imported: true", "imported: true\n    forClients: true");
+        for (text, for_clients) in [(&public, true), (&exported, false)] {
+            operator.run(&apply(text));
+            assert_eq!(
+                flag(&operator, "production", "banner").for_clients,
+                for_clients
+            );
+            assert_says(&operator.run(&apply(text)), "nothing to apply");
+        }
+    });
+}
+
+#[test]
+fn a_guardrail_follows_the_direction_of_its_metric() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create cart");
+        operator.run("metric set refund --kind proportion");
+        operator.run("guardrail set cart --metric refund");
+        let is_higher_better =
+            || operator.json("guardrail get cart")["rules"][0]["higherIsBetter"].as_bool();
+
+        let corrected = operator
+            .run("export")
+            .replace("HIGHER_IS_BETTER", "LOWER_IS_BETTER");
+        let apply = format!("apply {}", story.file("flags.yaml", corrected));
+        operator.run(&apply);
+        assert_eq!(is_higher_better(), Some(false));
+        assert_says(&operator.run(&apply), "nothing to apply");
+
+        operator.run("metric set refund --update --direction higher");
+        assert_eq!(is_higher_better(), Some(true));
+    });
+}
+
+#[test]
+fn a_copy_names_the_shared_rule_that_differs() {
+    with_cart(|story, admin| {
+        let set_age = |environment: &str, age: u32| {
+            let logic = format!(r#"{{">=": [{{"var": "age"}}, {age}]}}"#);
+            let rule = story.file("adult.json", logic);
+            admin.run(&format!(
+                "environment set {environment} --evaluator adult={rule}"
+            ));
+        };
+        set_age("production", 21);
+        set_age("staging", 18);
+        admin.working_in("staging").run(
+            r#"flag set cart --type boolean --variant on=true --variant off=false --default off --targeting '{"if": [{"$ref": "adult"}, "on", "off"]}'"#,
+        );
+
+        let warning = "The shared rule adult is different in production";
+        assert_says(&admin.attempt(PROMOTE).stderr, warning);
+        set_age("production", 18);
+        assert!(!admin.attempt(PROMOTE).stderr.contains(warning));
+    });
+}
+
+#[test]
+fn a_copy_says_that_its_rollout_stays_behind() {
+    with_cart(|_, admin| {
+        let staging = admin.working_in("staging");
+        staging.run("rollout start cart --stages 25,100 --by-time");
+
+        let warning = "The rollout of cart is under way in staging";
+        let request = format!("change submit --reason test --dry-run -- {PROMOTE}");
+        assert_says(&admin.run(&request), warning);
+        assert_says(&admin.attempt(PROMOTE).stderr, warning);
+    });
+}
+
+#[test]
+fn a_copy_names_the_prerequisite_that_differs() {
+    with_cart(|_, admin| {
+        let staging = admin.working_in("staging");
+        admin.run("flag create wallet");
+        staging.run("flag on wallet");
+        staging.run("flag set cart --update --prerequisite wallet=on");
+
+        let warning = "The prerequisite wallet is different in production";
+        let request = format!("change submit --reason test --dry-run -- {PROMOTE}");
+        assert_says(&admin.run(&request), warning);
+        assert_says(&admin.attempt(PROMOTE).stderr, warning);
+
+        let together = admin.attempt(&format!("{PROMOTE} --flag wallet"));
+        assert_eq!(together.exit_code, 0, "{}", together.stderr);
+        assert!(!together.stderr.contains(warning));
+        assert!(!admin.attempt(PROMOTE).stderr.contains(warning));
+    });
+}

@@ -1,10 +1,10 @@
 //! Every place states the share that a flag serves now, whatever decides it.
 
-use featureops_simulation::story::{HOUR, Story};
+use featureops_simulation::story::{HOUR, Person, Story};
 use featureops_text::span::moment_text;
 
 use super::matrix::undo_a_rollout;
-use super::{assert_says, users_with};
+use super::{assert_says, users_in_country_with, users_with};
 
 const USERS: usize = 1_000;
 
@@ -123,6 +123,145 @@ fn an_undone_rollout_is_listed_as_rolled_back() {
         assert_says(
             &person.run("ask 'Which flags are killed?'"),
             "cart: rolled back",
+        );
+    });
+}
+
+const AUDIENCE_FLAGS: [&str; 5] = ["ballot", "cookies", "diners", "expenses", "quarter"];
+
+/// Flags that reach a country by a rule, a negation, a segment, an experiment's audience and a share.
+fn with_audiences(story: &Story) -> Person<'_> {
+    let person = story.operator();
+    for flag in AUDIENCE_FLAGS {
+        person.run(&format!("flag create {flag}"));
+    }
+    for line in [
+        r#"flag on ballot --for 'country = "US"'"#,
+        r#"flag on cookies --for 'country != "DE"'"#,
+        r#"segment set stateside --clause 'country = "US"'"#,
+        r#"flag on diners --for 'in-segment("stateside")'"#,
+        r#"experiment run expenses --metric purchase --for 'country = "US"'"#,
+        "flag on quarter --share 25%",
+    ] {
+        person.run(line);
+    }
+    person
+}
+
+#[test]
+fn an_answer_about_an_audience_knows_its_segments() {
+    Story::play(1, |story| {
+        let person = with_audiences(story);
+        let germans = person.run("ask 'Which flags are on in Germany?'");
+        assert_says(&germans, "On for some of them (1) quarter");
+        assert_says(&germans, "Off (4)");
+        assert_eq!(users_in_country_with(&person, "DE", "diners", 40), 0);
+
+        let americans = person.run("ask 'Which flags are on for US users?'");
+        assert_says(&americans, "diners: 100% on");
+        assert_says(&americans, "expenses: 50% on, 50% off");
+        let members = person.run("ask 'What does segment stateside get?'");
+        assert_says(&members, "ballot: 100% on");
+    });
+}
+
+#[test]
+fn a_search_by_state_and_audience_equals_evaluations() {
+    Story::play(1, |story| {
+        let person = with_audiences(story);
+        let on = person.run("ask 'Active flags in Germany'");
+        let off = person.run("ask 'List flags that are disabled for users in Germany'");
+        for flag in AUDIENCE_FLAGS {
+            let is_on = users_in_country_with(&person, "DE", flag, 40) > 0;
+            let row = format!("  {flag}: ");
+            assert_eq!(on.contains(&row), is_on, "{flag}: {on}");
+            assert_eq!(off.contains(&row), !is_on, "{flag}: {off}");
+        }
+    });
+}
+
+#[test]
+fn a_question_about_targeted_flags_does_not_list_all() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        person.run("flag create ballot");
+        person.run("flag create cookies");
+        person.run(r#"flag on ballot --for 'country = "US"'"#);
+        for question in ["Which flags are targeted?", "Show targeted flags"] {
+            let said = person.run(&format!("ask '{question}'"));
+            assert!(
+                said.contains("ballot") && !said.contains("cookies"),
+                "{said}"
+            );
+        }
+
+        let said = person
+            .attempt("ask 'Which flags have targeting rules?'")
+            .stdout;
+        assert!(
+            said.contains("Words not used") || said.contains("I can"),
+            "{said}"
+        );
+    });
+}
+
+#[test]
+fn an_answer_about_an_audience_follows_prerequisites() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        let flags = ["ballot", "cookies", "diners", "expenses", "quarter"];
+        for flag in flags {
+            person.run(&format!("flag create {flag}"));
+        }
+        person.run(r#"flag on ballot --for 'country = "US"'"#);
+        person.run("flag on expenses");
+        for (flag, required) in [
+            ("cookies", "ballot"),
+            ("diners", "cookies"),
+            ("quarter", "expenses"),
+        ] {
+            person.run(&format!("flag on {flag}"));
+            person.run(&format!(
+                "flag set {flag} --update --prerequisite {required}=on"
+            ));
+        }
+
+        let on = person.run("ask 'Active flags in Germany'");
+        for flag in flags {
+            let is_on = users_in_country_with(&person, "DE", flag, 5) > 0;
+            assert_eq!(on.contains(&format!("  {flag}: ")), is_on, "{flag}: {on}");
+        }
+        let germans = person.run("ask 'Which flags are on in Germany?'");
+        assert_says(&germans, "On (2)");
+        assert_says(&germans, "diners: 100% off, because");
+    });
+}
+
+#[test]
+fn a_search_by_state_and_audience_reads_text_flags() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        person.run("flag create layout --variant old=old --variant new=new");
+        person.run(r#"experiment run layout --metric purchase --for 'country = "US"'"#);
+        let on = person.run("ask 'Active flags in Germany'");
+        assert!(!on.contains("layout"), "{on}");
+        assert_says(
+            &person.run("ask 'List flags that are disabled for users in Germany'"),
+            "layout",
+        );
+    });
+}
+
+#[test]
+fn a_stop_names_what_a_flag_that_is_off_serves() {
+    Story::play(1, |story| {
+        let person = story.operator();
+        person.run("flag create dark");
+        person.run("experiment run dark --metric purchase");
+        person.run("flag off dark");
+        assert_says(
+            &person.run("experiment stop dark-test"),
+            "now serves off while it is disabled",
         );
     });
 }

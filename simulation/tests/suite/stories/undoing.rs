@@ -6,6 +6,9 @@ use prost_types::Struct;
 
 use super::assert_says;
 
+mod returning;
+mod shares;
+
 const SPAIN: &str = r#"'country = "ES"'"#;
 const TEAM: &str = r#"'plan = "team"'"#;
 
@@ -427,5 +430,149 @@ fn a_revert_keeps_the_audience_of_a_running_experiment() {
         operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
         operator.run("flag revert f --to 1");
         assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 0);
+    });
+}
+
+#[test]
+fn another_safe_variant_leaves_a_flag_off() {
+    with_flag(|story, operator| {
+        operator.run("flag on f --share 30%");
+        let before = crowd(operator);
+        operator.run("flag off f");
+        let served = || count_on(&crowd(operator), |_| true);
+
+        operator.run("flag set f --update --safe on");
+        assert_eq!(served(), 0);
+        operator.run("flag set f --update --safe off");
+        assert_eq!(served(), 0);
+
+        operator.run("schedule create f --at +5s --safe on");
+        story.wait_until(HOUR, || operator.json("flag get f")["safeVariant"] == "on");
+        assert_eq!(served(), 0);
+
+        operator.run("flag on f --restore");
+        assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
+fn a_new_default_reaches_the_users_outside_an_experiments_audience() {
+    with_flag(|_, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        let in_spain = || count_on(&crowd(operator), |user| user.country == "ES");
+        let enrolled = in_spain();
+
+        operator.run("flag set f --update --default on");
+        assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 60);
+        assert_eq!(in_spain(), enrolled);
+
+        operator.run(
+            "flag set f --type boolean --variant on=true --variant off=false --default off --safe off",
+        );
+        assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 0);
+
+        operator.run("experiment stop f-test");
+        assert!(operator.json("flag get f")["rules"].is_null());
+    });
+}
+
+#[test]
+fn a_revert_brings_back_no_audience_of_an_ended_experiment() {
+    with_flag(|_, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        operator.run("flag set f --update --owner web");
+        let during = operator.json("flag get f")["flagVersion"].clone();
+        operator.run("experiment stop f-test");
+        operator.run("flag set f --update --owner mobile");
+
+        operator.run(&format!("flag revert f --to {}", during.as_str().unwrap()));
+        assert_eq!(operator.json("flag get f")["owner"], "web");
+        operator.run("flag set f --update --default on");
+        assert_eq!(count_on(&crowd(operator), |_| true), 120);
+    });
+}
+
+#[test]
+fn a_release_names_the_rule_that_a_ship_to_an_audience_left() {
+    with_flag(|_, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        operator.run("experiment stop f-test --ship on");
+
+        for release in ["flag on f".to_owned(), format!("flag on f --for {TEAM}")] {
+            let said = operator.run(&release);
+            assert_says(&said, "does not reach the users of the rule outside-");
+        }
+        let refusal = operator.attempt("rollout start f --by-time").stderr;
+        assert_says(&refusal, "the rule outside-");
+        assert_eq!(count_on(&crowd(operator), |_| true), 60);
+    });
+}
+
+#[test]
+fn a_file_with_another_safe_variant_leaves_a_flag_off() {
+    with_flag(|story, operator| {
+        operator.run("flag on f --share 30%");
+        operator.run("flag off f");
+        let exported = operator.run("export");
+        let edited = exported.replace(r#"safeVariant: "off""#, r#"safeVariant: "on""#);
+        let apply = format!("apply {}", story.file("flags.yaml", edited));
+
+        operator.run(&apply);
+        assert_eq!(operator.json("flag get f")["safeVariant"], "on");
+        assert_eq!(count_on(&crowd(operator), |_| true), 0);
+
+        assert_says(&operator.run(&apply), "nothing to apply");
+        assert_eq!(count_on(&crowd(operator), |_| true), 0);
+    });
+}
+
+#[test]
+fn a_whole_definition_gives_its_default_to_the_users_outside_an_audience() {
+    with_flag(|story, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        let mut flag = operator.json("flag get f");
+        flag["defaultVariant"] = "on".into();
+        let file = story.file("f.json", flag.to_string());
+
+        operator.run(&format!("flag set f --file {file}"));
+        assert_eq!(count_on(&crowd(operator), |user| user.country == "IT"), 60);
+        operator.run("experiment stop f-test");
+        assert!(operator.json("flag get f")["rules"].is_null());
+    });
+}
+
+#[test]
+fn a_repeated_import_warns_of_no_loss_of_the_overrides_that_it_keeps() {
+    with_flag(|story, operator| {
+        let import = |default: &str| {
+            let flag = format!(
+                r#"{{"state":"ENABLED","variants":{{"on":true,"off":false}},"defaultVariant":"{default}"}}"#
+            );
+            let file = story.file("flags.json", format!(r#"{{"flags":{{"tips":{flag}}}}}"#));
+            let output = operator.attempt(&format!("flag import {file}"));
+            assert_eq!(output.exit_code, 0, "{}", output.stderr);
+            format!("{}{}", output.stdout, output.stderr)
+        };
+        import("off");
+        operator.run("flag force tips --unit anna --variant off");
+
+        let said = import("on");
+        assert!(!said.contains("replaced"), "{said}");
+        assert_eq!(operator.json("flag get tips")["forced"]["anna"], "off");
+    });
+}
+
+#[test]
+fn an_export_during_an_experiment_brings_back_no_audience() {
+    with_flag(|story, operator| {
+        operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
+        let file = story.file("flags.yaml", operator.run("export"));
+        let plan = operator.attempt(&format!("plan {file}"));
+        let said = format!("{}{}", plan.stdout, plan.stderr);
+        assert!(!said.contains("cannot change"), "{said}");
+
+        operator.run("experiment stop f-test");
+        operator.run(&format!("apply {file}"));
+        assert!(operator.json("flag get f")["rules"].is_null());
     });
 }

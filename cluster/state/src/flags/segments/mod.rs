@@ -13,8 +13,8 @@ mod units;
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::names;
 use featureops_proto::internal::value::string_of;
+use featureops_proto::internal::{levels, names};
 use featureops_proto::log::{FlagRecord, Refusal, SegmentRecord};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Flag, Segment};
@@ -44,7 +44,7 @@ pub const MAX_UNITS: u64 = 4 << 20;
 pub const MAX_UNITS_OVER_ALL: u64 = 16 << 20;
 /// Units of one change of a list.
 pub const MAX_CHANGED: usize = 10_000;
-/// Maximum referrers of a segment listed in the API.
+/// Maximum referrers listed with a segment, except by [`State::segment_with_users`].
 const MAX_USERS_TOLD: usize = 100;
 
 /// A referrer of a segment.
@@ -65,7 +65,7 @@ impl Default for User {
 
 /// A live flag's segment references.
 pub fn links_of_flag(record: &FlagRecord) -> impl Iterator<Item = (String, String, User)> + '_ {
-    let live = record.definition.iter().filter(|_| !record.archived);
+    let live = super::unarchived_definition(record).into_iter();
     live.flat_map(named_by_flag).map(|named| {
         (
             record.environment.clone(),
@@ -92,6 +92,15 @@ pub fn links_of_segment(
         })
 }
 
+/// A time after which a segment's clauses have not changed. Without a recorded one, any write but the first may have changed them.
+const fn defined_ms(record: &SegmentRecord) -> i64 {
+    match (record.clauses_ms, record.definition_version) {
+        (0, 1) => record.create_ms,
+        (0, _) => record.update_ms,
+        (recorded_ms, _) => recorded_ms,
+    }
+}
+
 /// Whether a condition references segments.
 fn asks(condition: &Condition) -> bool {
     matches!(
@@ -101,8 +110,12 @@ fn asks(condition: &Condition) -> bool {
 }
 
 fn named_by(condition: &Condition) -> impl Iterator<Item = &str> {
-    let values = condition.values.iter().filter(move |_| asks(condition));
-    values.filter_map(string_of)
+    let values = if asks(condition) {
+        condition.values.as_slice()
+    } else {
+        &[]
+    };
+    values.iter().filter_map(string_of)
 }
 
 fn named_by_flag(flag: &Flag) -> impl Iterator<Item = &str> {
@@ -358,7 +371,32 @@ impl State {
     pub fn segment(&self, environment: &str, segment: &str) -> Option<Segment> {
         self.segments
             .get(&key(environment, segment))
-            .map(|record| self.segment_message(record))
+            .map(|record| self.segment_message(record, MAX_USERS_TOLD))
+    }
+
+    /// Like [`Self::segment`], with all flags and segments that use it. For answers to people.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_with_users(&self, environment: &str, segment: &str) -> Option<Segment> {
+        self.segments
+            .get(&key(environment, segment))
+            .map(|record| self.segment_message(record, usize::MAX))
+    }
+
+    /// A time after which a segment's clauses have not changed. Its labels and its list may have.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn segment_defined_ms(&self, environment: &str, segment: &str) -> Option<i64> {
+        let record = self.segments.get(&key(environment, segment))?;
+        Some(defined_ms(record))
+    }
+
+    /// The time of its clauses that a segment records when it is written. `kept` is its record, if the write keeps the clauses.
+    pub(crate) fn clauses_ms(&self, kept: Option<&SegmentRecord>, now_ms: i64) -> i64 {
+        if self.feature_level() < levels::DATED_CLAUSES {
+            return 0;
+        }
+        kept.map_or(now_ms, defined_ms)
     }
 
     /// Segments of an environment whose id is above `after`, by id.
@@ -367,7 +405,7 @@ impl State {
         let records = above(&self.segments, environment, after);
         records
             .take(limit)
-            .map(|record| self.segment_message(record))
+            .map(|record| self.segment_message(record, MAX_USERS_TOLD))
             .collect()
     }
 
@@ -391,7 +429,7 @@ impl State {
         Some((units.shards(), version))
     }
 
-    fn segment_message(&self, record: &SegmentRecord) -> Segment {
+    fn segment_message(&self, record: &SegmentRecord, most_users: usize) -> Segment {
         let mut segment = record.definition.clone().unwrap_or_default();
         segment.name = Name::format(&record.environment, Collection::Segments, &record.segment);
         segment.segment_version = record.version;
@@ -409,14 +447,14 @@ impl State {
                 User::Segment(id) => (&mut segment.used_by_segments, id),
             };
 
-            if told.len() < MAX_USERS_TOLD {
+            if told.len() < most_users {
                 told.push(id.clone());
             }
         }
 
         let mut flags = self.flags_excluding(&record.environment, &record.segment);
         flags.extend(std::mem::take(&mut segment.used_by_flags));
-        segment.used_by_flags = flags.into_iter().take(MAX_USERS_TOLD).collect();
+        segment.used_by_flags = flags.into_iter().take(most_users).collect();
 
         segment
     }

@@ -232,6 +232,103 @@ fn an_agent_cannot_widen_a_paused_flag_through_what_it_uses() {
 }
 
 #[test]
+fn a_pause_holds_a_scheduled_override_unless_it_serves_the_safe_variant() {
+    for (variant, is_paused, due) in [("on", false, 1), ("on", true, 0), ("off", true, 1)] {
+        let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
+        let change = v1::ScheduledChange {
+            flag: Some(v1::Flag {
+                forced: [("tester".to_owned(), variant.to_owned())].into(),
+                ..Default::default()
+            }),
+            update_mask: Some(prost_types::FieldMask {
+                paths: vec!["forced".into()],
+            }),
+            base: None,
+        };
+        let schedule = v1::Schedule {
+            name: "environments/production/schedules/tester".into(),
+            flag: "checkout".into(),
+            time: Some(featureops_proto::timestamp(driver.now_ms + 1_000)),
+            action: Some(v1::schedule::Action::Change(change)),
+            ..Default::default()
+        };
+        driver.done(Command::CreateSchedule(log::CreateSchedule {
+            schedule: Some(schedule),
+        }));
+        if is_paused {
+            pause(&mut driver);
+        }
+
+        driver.tick(2_000);
+        assert_eq!(driver.state.due_schedules(10).len(), due, "{variant}");
+    }
+}
+
+/// Schedules these rules for a second from now.
+fn schedule_rules(driver: &mut Driver, rules: Vec<v1::Rule>) {
+    let change = v1::ScheduledChange {
+        flag: Some(v1::Flag {
+            rules,
+            ..Default::default()
+        }),
+        update_mask: Some(prost_types::FieldMask {
+            paths: vec!["rules".into()],
+        }),
+        base: None,
+    };
+    let schedule = v1::Schedule {
+        name: "environments/production/schedules/rules".into(),
+        flag: "checkout".into(),
+        time: Some(timestamp(driver.now_ms + 1_000)),
+        action: Some(v1::schedule::Action::Change(change)),
+        ..Default::default()
+    };
+    driver.done(Command::CreateSchedule(log::CreateSchedule {
+        schedule: Some(schedule),
+    }));
+}
+
+#[test]
+fn a_pause_holds_a_smaller_share_that_reaches_other_users() {
+    for (variant, attribute, due) in [("on", "", 1), ("beta", "", 0), ("on", "account", 0)] {
+        let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
+        let command = edited(&driver, |flag| {
+            flag.variants.insert("beta".into(), true.into());
+        });
+        driver.done(command);
+
+        let mut smaller = split(3_000);
+        if let Serve::Split(smaller) = &mut smaller {
+            smaller.variants[0].variant = variant.into();
+            smaller.attribute = attribute.into();
+        }
+        schedule_rules(&mut driver, vec![rule("all", smaller)]);
+        pause(&mut driver);
+
+        driver.tick(2_000);
+        let found = driver.state.due_schedules(10).len();
+        assert_eq!(found, due, "{variant} {attribute}");
+    }
+}
+
+#[test]
+fn a_scheduled_increase_waits_while_a_rollout_is_taken_back() {
+    let protections: [fn(&mut Driver); 2] = [step_back, undo];
+    for protect in protections {
+        for (serve, due) in [(split(9_000), 0), (Serve::Variant("off".into()), 1)] {
+            let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
+            schedule_rules(&mut driver, vec![rule("all", serve)]);
+            protect(&mut driver);
+
+            driver.tick(2_000);
+            assert_eq!(driver.state.due_schedules(10).len(), due);
+            driver.done(change_rollout(RolloutAction::Cancel));
+            assert_eq!(driver.state.due_schedules(10).len(), 1);
+        }
+    }
+}
+
+#[test]
 fn resuming_a_rollout_needs_approval_only_after_a_step_back() {
     let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
     require_approval(&mut driver);
@@ -243,6 +340,31 @@ fn resuming_a_rollout_needs_approval_only_after_a_step_back() {
         driver.refused(change_rollout(RolloutAction::Resume)),
         "NOT_PERMITTED"
     );
+}
+
+#[test]
+fn a_resume_that_is_exempt_from_approval_overrules_no_guardrail() {
+    let level = levels::APPROVAL_BY_EFFECT;
+    for (level, is_protected, overrules) in [
+        (level, true, false),
+        (level, false, true),
+        (level - 1, true, true),
+    ] {
+        let mut driver = rolling_out(level);
+        if is_protected {
+            require_approval(&mut driver);
+        }
+        let overruled_ms = |driver: &Driver| {
+            let rollout = driver.state.rollout("production", "checkout").unwrap();
+            rollout.course.unwrap().overruled_ms
+        };
+        let before = overruled_ms(&driver);
+
+        driver.tick(MINUTE_MS);
+        driver.done(change_rollout(RolloutAction::Pause));
+        driver.done(change_rollout(RolloutAction::Resume));
+        assert_eq!(overruled_ms(&driver) > before, overrules, "{level}");
+    }
 }
 
 #[test]
@@ -424,4 +546,32 @@ fn a_freeze_leaves_a_falling_ramp_and_a_later_one_alone() {
     freeze(&mut driver, Some([0, 60]));
     freeze(&mut driver, None);
     assert_eq!(percent_after(&mut driver, 70), 10);
+}
+
+#[test]
+fn a_scheduled_cut_leaves_the_pause_on() {
+    for (level, is_kept) in [
+        (levels::LASTING_GUARDS, true),
+        (levels::LASTING_GUARDS - 1, false),
+    ] {
+        let mut driver = Driver::at_level(level);
+        driver.done(set(flag_at("checkout", 4_000)));
+        driver.done(guard("errors", "rate"));
+        claim(&mut driver, 1);
+        schedule_rules(&mut driver, vec![rule("all", split(100))]);
+        done(act(&mut driver, GuardAction::StepDown, 1_000));
+        driver.tick(2_000);
+
+        let execution = log::ExecuteSchedule {
+            name: "environments/production/schedules/rules".into(),
+            flag: Some(flag_at("checkout", 100)),
+            ..Default::default()
+        };
+        assert!(done(driver.command_as(system(), Command::ExecuteSchedule(execution))).took_effect);
+        let is_paused = |driver: &Driver| plan(driver).progress.hold_until_ms > driver.now_ms;
+        assert_eq!(is_paused(&driver), is_kept, "{level}");
+
+        driver.done(set(flag_at("checkout", 200)));
+        assert!(!is_paused(&driver), "{level}");
+    }
 }

@@ -150,13 +150,14 @@ fn unknown_gain(campaign: &v1::Campaign) -> &'static str {
 
 /// What the campaign is doing, with its times in the viewer's zone.
 fn activity(campaign: &v1::Campaign) -> Markup {
-    // A paused campaign's status is stored text.
-    let sentence = text::sentence(&featureops_text::stored::display(&campaign.status));
-    let (start, last) = sentence.rsplit_once(' ').unwrap_or_default();
-    match last.parse() {
-        Ok(time) => html! { (start) " " (text::moment(Some(time))) },
-        Err(_) => ui::prose(&sentence),
+    if let Some(timed) = &campaign.timed_status {
+        return html! { (text::sentence(&timed.lead)) " " (text::moment(timed.time)) };
     }
+
+    // A paused campaign's status is stored text.
+    ui::prose(&text::sentence(&featureops_text::stored::display(
+        &campaign.status,
+    )))
 }
 
 fn status(campaign: &v1::Campaign) -> Markup {
@@ -190,17 +191,13 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .proposal
         .as_ref()
         .filter(|_| campaign.needs_approval);
-    let waiting = if campaign.state() == State::Stopped {
-        &[][..]
-    } else {
-        &campaign.ideas
-    };
+    let waiting = waiting_ideas(&campaign);
     let content = html! {
         @if let Some(round) = awaited {
             (proposal(cx, &campaign, round))
         }
         (achievement(cx, &campaign))
-        (listed("Your variants that wait for their round", waiting))
+        (listed("Your variants that wait for their round", &waiting))
         @for past in campaign.rounds.iter().rev() {
             (round(cx, &campaign, past))
         }
@@ -248,6 +245,16 @@ fn actions(cx: &Context, campaign: &v1::Campaign, flag: &v1::Flag) -> Markup {
     }
 }
 
+/// A blocked idea stays among the campaign's ideas, but no round takes it.
+fn waiting_ideas(campaign: &v1::Campaign) -> Vec<v1::CampaignVariant> {
+    if campaign.state() == State::Stopped {
+        return Vec::new();
+    }
+    let mut ideas = campaign.ideas.clone();
+    ideas.retain(|idea| campaign.blocked.iter().all(|one| one.value != idea.value));
+    ideas
+}
+
 /// Empty without variants.
 fn listed(title: &str, variants: &[v1::CampaignVariant]) -> Markup {
     html! {
@@ -275,12 +282,12 @@ fn preview(variant: &v1::CampaignVariant) -> Markup {
 
 /// Why a variant was generated, with an earlier round's number in place of its experiment's key.
 fn rationale(campaign: &v1::Campaign, variant: &v1::CampaignVariant) -> String {
-    let by_number = |round: &v1::CampaignRound| {
-        let start = variant.rationale.strip_suffix(&round.experiment)?;
-        Some(format!("{start}round {}", round.number))
-    };
-    let named = campaign.rounds.iter().find_map(by_number);
-    named.unwrap_or_else(|| variant.rationale.clone())
+    let mut rounds = campaign.rounds.iter();
+    match rounds.find(|round| !variant.based_on.is_empty() && round.experiment == variant.based_on)
+    {
+        Some(round) => format!("Based on the winner of round {}", round.number),
+        None => variant.rationale.clone(),
+    }
 }
 
 fn proposal(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Markup {

@@ -12,6 +12,28 @@ use crate::pages::prelude::*;
 
 /// The query parameter that opens an editor for a request, with the request's id.
 pub const PARAMETER: &str = "amend";
+/// The hidden field with the resource as the request would leave it.
+const REQUESTED: &str = "requested";
+
+/// Carries the request through its editor, so that the parts stay for which the editor has no field.
+pub fn requested_field(cx: &Context, shown: &impl prost::Message) -> Markup {
+    match cx.form.get(REQUESTED) {
+        Some(carried) if cx.is_editing() => hidden(REQUESTED, carried),
+        _ if !cx.is_editing() && cx.form.get(PARAMETER).is_some() => {
+            ui::hidden_message(REQUESTED, shown)
+        }
+        _ => html! {},
+    }
+}
+
+/// The name of the hidden field with what an editor first showed.
+pub fn opened_field(cx: &Context) -> &'static str {
+    if cx.form.get(REQUESTED).is_some() {
+        REQUESTED
+    } else {
+        "base"
+    }
+}
 
 fn edits(change: &mut v1::ChangeRequest) -> impl Iterator<Item = &mut v1::EditFlagRequest> {
     change
@@ -32,6 +54,15 @@ fn only_share(change: &mut v1::ChangeRequest) -> Option<&mut Share> {
     }
 }
 
+/// The name of the segment that a step writes.
+fn segment_of(step: &v1::AskStep) -> Option<&str> {
+    match step.request.as_ref()? {
+        Operation::SetSegment(set) => Some(&set.segment.as_ref()?.name),
+        Operation::UpdateSegmentUnits(update) => Some(&update.name),
+        _ => None,
+    }
+}
+
 /// The page whose editor made a request.
 fn editor_of(change: &v1::ChangeRequest) -> Option<String> {
     const ON_TARGETING_TAB: [&str; 5] = [
@@ -48,6 +79,13 @@ fn editor_of(change: &v1::ChangeRequest) -> Option<String> {
         .filter(|step| !is_end_of_write(step));
     let is_alone = writes.count() == 1;
 
+    // Saving replaces the whole request, so the editor must be one for all of it.
+    let mut segments = change.operations.iter().map(segment_of);
+    if let Some(name) = segments.next()? {
+        let is_only = segments.all(|other| other == Some(name));
+        return is_only.then(|| format!("segments/{}", key_of(name)));
+    }
+
     match change.operations.first()?.request.as_ref()? {
         Operation::SetFlag(set) if is_alone => {
             let is_targeting = set
@@ -63,10 +101,6 @@ fn editor_of(change: &v1::ChangeRequest) -> Option<String> {
                 if is_targeting { "" } else { "/settings" }
             ))
         }
-        Operation::SetSegment(set) => {
-            Some(format!("segments/{}", key_of(&set.segment.as_ref()?.name)))
-        }
-        Operation::UpdateSegmentUnits(update) => Some(format!("segments/{}", key_of(&update.name))),
         _ => None,
     }
 }
@@ -223,7 +257,10 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
         if percent > 100.0 {
             return Err(invalid("share", "must be a percentage from 0 to 100"));
         }
-        share.basis_points = Some(basis_points(percent));
+        // Without a share, a launch is refused if only some users had the flag before it was turned off.
+        if basis_points(percent) != share.basis_points.unwrap_or(10_000) {
+            share.basis_points = Some(basis_points(percent));
+        }
         share.conditions = audience(cx, "audience")?;
     }
 
@@ -313,5 +350,46 @@ pub async fn draft(cx: &Context, flag: &v1::Flag) -> Result<v1::Flag> {
         draft.etag = etag;
     }
 
+    Ok(draft)
+}
+
+/// What a segment's editor opens with.
+pub struct SegmentDraft {
+    /// As the request that it amends would leave it.
+    pub segment: v1::Segment,
+    /// What `segment` is an edit of. Saving keeps what others have changed since.
+    pub base: v1::Segment,
+    /// Whether the request changes the long list, whose keys it does not keep.
+    pub had_users: bool,
+}
+
+pub async fn segment_draft(cx: &Context, stored: &v1::Segment) -> Result<SegmentDraft> {
+    let mut draft = SegmentDraft {
+        segment: stored.clone(),
+        base: stored.clone(),
+        had_users: false,
+    };
+    let steps = requested(cx).await?.unwrap_or_default().operations;
+
+    for step in steps {
+        match step.request {
+            Some(Operation::UpdateSegmentUnits(_)) => draft.had_users = true,
+            Some(Operation::SetSegment(v1::SetSegmentRequest {
+                segment: Some(written),
+                base,
+                ..
+            })) if written.name == stored.name && !cx.is_editing() => {
+                draft.segment = written;
+                if let Some(base) = base {
+                    // The editor warns if the etag is not the present one.
+                    draft.base = v1::Segment {
+                        etag: draft.segment.etag.clone(),
+                        ..base
+                    };
+                }
+            }
+            _ => {}
+        }
+    }
     Ok(draft)
 }

@@ -22,6 +22,7 @@ mod uplift;
 
 use featureops_proto::internal::words::ChecklistPoint;
 use featureops_text::check::ship_point;
+use featureops_text::internal::outcome::all_users;
 use featureops_text::results::fallback;
 use v1::experiment::State;
 
@@ -54,13 +55,15 @@ pub async fn show(cx: &Context) -> Result<Page> {
             )
             .await?;
 
-            let difference =
-                effects::difference_format(&cx.names, &fallback::of_analysis(&analysis));
+            let result = fallback::of_analysis(&analysis);
+            let outcome = model.report.as_ref().map(|report| report.outcome.as_str());
+            let difference = effects::difference_format(&cx.names, &result, None);
+            let outcome_difference = effects::difference_format(&cx.names, &result, outcome);
             is_live = uplift::is_training(&model);
             html! {
                 (breakdown)
                 (segments::show(cx, &experiment, &analysis, &difference))
-                (uplift::show(cx, &experiment, &model, &difference))
+                (uplift::show(cx, &experiment, &model, &outcome_difference))
             }
         }
         _ => {
@@ -95,7 +98,8 @@ pub async fn show(cx: &Context) -> Result<Page> {
             "Flag " a href=(cx.url_of("flags", &experiment.flag)) { (cx.flag_name(&experiment.flag)) }
         }
         @if has_started {
-            " · " (text::plural(current.exposed_units, "user")) " · Started " (cx.time(experiment.start_time))
+            " · " (text::plural(counted_users(&experiment, &current), "user")) " · Started "
+            (cx.time(experiment.start_time))
         }
     };
 
@@ -237,6 +241,15 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     }
 }
 
+/// The users of the result, which leaves out those of excluded segments.
+fn counted_users(experiment: &v1::Experiment, current: &v1::ExperimentStatus) -> u64 {
+    match &current.result {
+        Some(result) if !experiment.excluded_segments.is_empty() => result.enrolled_users,
+        Some(result) => all_users(result, current.exposed_units),
+        None => current.exposed_units,
+    }
+}
+
 /// Only the flag says whether the kill switch or a rollback has stopped its experiment.
 async fn exact_status(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
     if experiment.state() == State::Tripped {
@@ -324,7 +337,7 @@ fn actions(
             (cx.confirm("stop", "Stop", "danger", html! {
                 p { "The experiment ends for good, without changing the flag's default variant." }
             }))
-            (shipping::dialog(cx, experiment, &result, check))
+            (shipping::dialog(cx, experiment, &shipping::judged_result(current), check))
         }
     }
 }

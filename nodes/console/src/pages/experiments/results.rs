@@ -1,6 +1,7 @@
 //! An experiment's results: the result message, then the lift over time, segments, and a bandit's traffic.
 
 use featureops_text::internal::automation;
+use featureops_text::internal::outcome::{deciding_phase, deciding_phase_text};
 use featureops_text::internal::result::says;
 use featureops_text::results::fallback;
 use v1::experiment::State;
@@ -44,7 +45,11 @@ pub async fn show(
         .chain([&current.promotion]);
 
     let breakdown = cx.url(&format!("experiments/{}/explore", cx.key()));
+    let deciding = deciding_phase(experiment, &result, &analysis.earlier_phases);
     Ok(html! {
+        @if let Some(phase) = deciding {
+            p.banner.info { (deciding_phase_text(phase)) }
+        }
         (effects::summary(&cx.names, &result, outcome(cx, experiment, &result, ship_limit)))
         @if analysis.stale {
             p.banner.warning { "This node cannot reach the leader, so these results may be out of date." }
@@ -56,7 +61,7 @@ pub async fn show(
             }))
             (card("Segments", html! {
                 @if result.segments.is_empty() {
-                    p.muted { "So far, the data show no group of users that responds differently." }
+                    p.muted { (why_no_segments(&result)) }
                 } @else {
                     @for segment in &result.segments {
                         (confirm::finding(cx, experiment, &result, segment))
@@ -93,6 +98,15 @@ pub async fn show(
     })
 }
 
+/// A result without segments may not have been searched, so it does not show that all groups respond alike.
+fn why_no_segments(result: &v1::ExperimentResult) -> &'static str {
+    if result.metrics.first().is_some_and(|primary| primary.early) {
+        "An early result does not say whether groups of users respond differently."
+    } else {
+        "This result names no group of users that responds differently."
+    }
+}
+
 /// In basis points. A shipped variant gets all traffic, whatever the last allocation was, unless the flag serves others.
 pub fn weight(
     experiment: &v1::Experiment,
@@ -118,6 +132,9 @@ fn outcome(
     let is_warned = |id: &str| result.warnings.iter().any(|note| note.id == id);
     html! {
         @match (experiment.state(), experiment.shipped_variant.as_str()) {
+            (State::Stopped, "") if experiment.external.is_some() => p {
+                strong { "Ended." } " The system that assigned the users decides what ships."
+            },
             (State::Stopped, "") => p { strong { "Ended without shipping." } },
             (State::Stopped, shipped) => p {
                 strong { "Shipped " (cx.variant_name(shipped)) "." } " " (flag("See the flag"))

@@ -31,7 +31,7 @@ use crate::bound::{self, Bound};
 use crate::extended::{self, CURRENT_TIME};
 use crate::flagd::value::to_json;
 use crate::hashing::DEFAULT_BUCKETS;
-use crate::identity::both_key_forms;
+use crate::identity::{both_key_forms, converts_key};
 
 /// `None` if the condition is not well formed.
 pub(super) fn written(given: &v1::Condition) -> Option<Json> {
@@ -42,9 +42,11 @@ pub(super) fn written(given: &v1::Condition) -> Option<Json> {
         && time.is_none()
         && !matches!(given.operator(), Operator::Matches | Operator::InNetwork);
 
-    for value in positive.values.iter_mut().filter(|_| lowercase) {
-        if let Some(Kind::StringValue(text)) = &mut value.kind {
-            *text = text.to_lowercase();
+    if lowercase {
+        for value in &mut positive.values {
+            if let Some(Kind::StringValue(text)) = &mut value.kind {
+                *text = text.to_lowercase();
+            }
         }
     }
 
@@ -66,9 +68,12 @@ pub(super) fn written(given: &v1::Condition) -> Option<Json> {
         ("negate", negate),
         ("lowercase", lowercase),
         ("anyItem", options.any_item),
-        ("convert", options.convert),
+        ("convert", options.convert || converts_key(given)),
         ("orTargetingKey", options.or_targeting_key),
-        ("orClock", time.is_some() && given.attribute == CURRENT_TIME),
+        (
+            "orClock",
+            matches!(test, "time" | "date") && given.attribute == CURRENT_TIME,
+        ),
     ];
     for (name, _) in switches.into_iter().filter(|(_, is_on)| *is_on) {
         fields.insert(name.to_owned(), true.into());

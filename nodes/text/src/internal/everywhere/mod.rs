@@ -3,9 +3,14 @@
 //! Each environment gets its own change request, so its rights, teams, freezes and approvals apply as to any other. [`plan`]
 //! says what would happen in one, and [`apply`] what did. One environment's refusal never stops another.
 
+mod copies;
 mod edit;
 mod start;
 
+pub use copies::{
+    differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_prerequisite,
+    uncopied_rollout, uncopied_shared_rule,
+};
 pub use edit::{Edit, Labels};
 use featureops_proto::internal::{Rpc, WriteRpc, levels, names};
 use featureops_proto::v1::ask_step::Request as Operation;

@@ -87,6 +87,9 @@ fn percentages_bounds_and_confidences_are_read_as_a_person_means_them() {
             "Test,Uplift (%),p-value\nBadges,4.5,<0.01\n",
             "Test,Lift %,Confidence\nBadges,4.5%,99%\n",
             "Test,Lift,Confidence\nBadges,0.045,>99%\n",
+            "Test,Lift (%),SE\nBadges,4.5,1.747\n",
+            "Test,Lift (%),SE\nBadges,4.5,0.01747\n",
+            "Test,Lift (%),CI lower,CI upper\nBadges,4.5,1.076,7.924\n",
         ] {
             let (effect, notes) = import(sheet);
             let figure = |name: &str| effect[name].as_f64().expect(&notes);
@@ -256,5 +259,22 @@ fn ask_and_design_give_one_sample_size() {
             &format!("design duration --units 9000 {shrinking}"),
             "never reached",
         );
+    });
+}
+
+#[test]
+fn a_repeat_moves_only_the_forecast_of_the_metric_that_it_measured() {
+    Story::play(1, |story| {
+        import(story, "Primary Metric", "Learnings");
+        let similar = |metric: &str| {
+            story.operator().json(&format!(
+                "memory similar 'Offer to pause the subscription' --metric {metric}"
+            ))
+        };
+
+        assert_eq!(similar("churn")["forecast"]["basis"], "similar");
+        let other = similar("order");
+        assert_eq!(other["forecast"]["basis"], "base_rate", "{other}");
+        assert!(other["notes"].to_string().contains("no result for order"));
     });
 }

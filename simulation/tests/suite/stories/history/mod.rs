@@ -217,6 +217,141 @@ fn a_runner_up_is_a_win_and_a_reverted_ship_is_no_ship() {
 }
 
 #[test]
+fn a_winner_that_got_all_traffic_before_its_ship_has_one_result() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("flag create banner");
+        admin.run("experiment run banner --metric purchase");
+        company::visit(story, &admin, "banner", |metric, variant| {
+            match (metric, variant) {
+                ("purchase", "on") => 9,
+                _ => 2,
+            }
+        });
+        story.skip(9 * DAY);
+        let users = |admin: &Person<'_>| {
+            admin.json("experiment find banner")["experiments"][0]["users"].clone()
+        };
+        let compared = users(&admin);
+
+        admin.run("experiment set-allocation banner-test off=0% on=100%");
+        story.wait(10 * SECOND);
+        assert_says(&admin.run("experiment list"), "on: early result");
+        admin.run("experiment stop banner-test --ship on");
+        story.wait(10 * SECOND);
+
+        assert_eq!(users(&admin), compared);
+        assert_says(&admin.run("experiment list"), "on: better");
+        let mut browser = Browser::sign_in(story, &admin);
+        assert_says(&browser.read("experiments?outcome=1"), "Better");
+        assert!(!browser.read("").contains("did not show"));
+        for said in [
+            admin.run("experiment status banner-test"),
+            admin.run("experiment analyze banner-test"),
+            admin.run("ask 'How is banner-test doing?'"),
+            browser.read("experiments/banner-test"),
+        ] {
+            assert_says(&said, "result is that of phase 1");
+        }
+    });
+}
+
+#[test]
+fn a_row_shows_the_loser_that_a_filter_found() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("flag create banner --variant plain=a --variant bold=b --variant video=c");
+        admin.run("experiment run banner --metric purchase");
+        company::visit(story, &admin, "banner", |metric, variant| {
+            match (metric, variant) {
+                ("purchase", "video") => 9,
+                ("purchase", "plain") => 5,
+                _ => 1,
+            }
+        });
+        story.skip(9 * DAY);
+
+        let lost = Browser::sign_in(story, &admin).read("experiments?outcome=2");
+        for expected in ["banner-test", "Better", "Worse"] {
+            assert_says(&lost, expected);
+        }
+    });
+}
+
+#[test]
+fn a_loser_that_lost_its_traffic_stays_a_loser() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("flag create banner --variant plain=a --variant bold=b --variant video=c");
+        admin.run("experiment run banner --metric purchase");
+        let tenths = |_: &str, variant: &str| if variant == "bold" { 1 } else { 6 };
+        company::visit(story, &admin, "banner", tenths);
+        story.skip(9 * DAY);
+        admin.run("experiment set-allocation banner-test plain=50% bold=0% video=50%");
+        story.wait(10 * SECOND);
+        company::visit(story, &admin, "banner", tenths);
+        story.skip(9 * DAY);
+        admin.run("experiment stop banner-test");
+        story.wait(10 * SECOND);
+
+        assert_says(&admin.run("experiment find --outcome lost"), "bold: worse");
+        let lost = Browser::sign_in(story, &admin).read("experiments?outcome=2");
+        assert_says(&lost, "banner-test");
+        assert!(!lost.contains("Early result bold"), "{lost}");
+    });
+}
+
+#[test]
+fn a_winner_that_got_all_traffic_keeps_its_side_metrics() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("metric set refund --kind proportion --direction lower");
+        admin.run("flag create banner");
+        admin.run("experiment run banner --metric purchase --secondary refund");
+        company::visit(story, &admin, "banner", |metric, variant| {
+            match (metric, variant) {
+                ("purchase", "on") | ("refund", "off") => 8,
+                _ => 2,
+            }
+        });
+        story.skip(9 * DAY);
+        admin.run("experiment set-allocation banner-test off=0% on=100%");
+        story.wait(10 * SECOND);
+        admin.run("experiment stop banner-test --ship on");
+        story.wait(10 * SECOND);
+
+        let found = admin.run("experiment find --metric refund --outcome won");
+        assert_says(&found, "better on refund");
+    });
+}
+
+#[test]
+fn a_thinned_experiment_has_one_number_of_users() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("flag create banner");
+        admin.run("experiment run banner --metric purchase");
+        company::visit(story, &admin, "banner", |_, _| 3);
+        story.skip(DAY);
+        admin.run("budget set --experiment-units 256 --thin");
+        story.wait(10 * SECOND);
+
+        let status = admin.run("experiment status banner-test");
+        assert_says(&status, "dropped at the budget limit");
+        assert_says(&status, "600 exposed users");
+        assert_says(&admin.run("ask 'How is banner-test doing?'"), "Users: 600");
+        assert_says(
+            &admin.run("ask 'Which tests had the most users?'"),
+            "600 users",
+        );
+    });
+}
+
+#[test]
 fn a_token_for_one_flag_counts_only_its_experiments() {
     Story::play(1, |story| {
         let admin = story.operator().invite("admin", "--role admin");
@@ -238,5 +373,63 @@ fn a_token_for_one_flag_counts_only_its_experiments() {
             &misspelt,
             "No experiment measures the metric \"cart-usd\". Did you mean cart-used?",
         );
+    });
+}
+
+#[test]
+fn the_holdout_of_a_campaign_is_no_losing_variant() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --window 1m");
+        admin.run("flag create offer --variant coupon=A --variant gift=B --variant wrap=C");
+        admin.run(
+            "campaign create offer --metric purchase --no-generation --idea gift --holdout 20% --min-duration 1m",
+        );
+        story.wait(10 * SECOND);
+        admin.run("experiment stop offer-round-1 --ship gift");
+        story.wait(10 * SECOND);
+        admin.run("campaign resume offer --idea wrap");
+        story.wait(10 * SECOND);
+        company::visit(story, &admin, "offer", |_, variant| match variant {
+            "coupon" => 1,
+            _ => 8,
+        });
+        story.wait(150 * SECOND);
+
+        let status = admin.run("experiment status offer-round-2");
+        assert_says(&status, "'coupon' is worse than 'gift'");
+        let lost = admin.run("experiment find --outcome lost");
+        assert!(!lost.contains("offer-round-2"), "{lost}");
+        assert_says(
+            &admin.run("ask 'Which tests were inconclusive?'"),
+            "offer-round-2",
+        );
+    });
+}
+
+#[test]
+fn a_ship_is_judged_by_the_last_phase_with_a_comparison() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        admin.run("metric set purchase --kind proportion --direction higher");
+        admin.run("flag create banner");
+        admin.run("experiment run banner --metric purchase");
+        company::visit(story, &admin, "banner", |metric, variant| {
+            match (metric, variant) {
+                ("purchase", "off") => 9,
+                _ => 2,
+            }
+        });
+        story.skip(9 * DAY);
+        admin.run("experiment set-allocation banner-test off=0% on=100%");
+        story.wait(10 * SECOND);
+
+        let mut browser = Browser::sign_in(story, &admin);
+        assert_says(
+            &browser.read("experiments/banner-test"),
+            "result is that of phase 1",
+        );
+        let shipped = admin.attempt("experiment stop banner-test --ship on");
+        assert_says(&shipped.stderr, "shipping on: worse");
     });
 }

@@ -38,6 +38,18 @@ fn every_door_gets_the_same_note_about_a_slip() {
             &said("flag on checkout --for 'account = 7' --dry-run"),
             "clients send account as text",
         );
+
+        assert_says(
+            &said("guardrail set wallet --metric refund:where=amont=5 --dry-run"),
+            "No event has had the property 'amont'; did you mean 'amount'?",
+        );
+        assert_says(
+            &said(
+                "experiment create learner --flag footer --arm plain --arm green \
+                 --primary-metric purchase --policy linucb --attribute acount --dry-run",
+            ),
+            "No sampled user has the attribute 'acount'; did you mean 'account'?",
+        );
     });
 }
 
@@ -199,5 +211,143 @@ fn a_file_that_cannot_mean_what_it_says_is_refused() {
         assert_eq!(output.exit_code, 2);
         assert_says(&output.stderr, "name yours with --experiment-column");
         operator.run(&format!("{load} --experiment-column test_name"));
+    });
+}
+
+#[test]
+fn a_dry_run_of_one_operation_is_named() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create checkout");
+        let archive = v1::ArchiveFlagRequest {
+            name: "environments/production/flags/checkout".into(),
+            validate_only: true,
+            ..Default::default()
+        };
+        let steps = vec![v1::AskStep {
+            request: Some(v1::ask_step::Request::ArchiveFlag(archive)),
+            ..Default::default()
+        }];
+
+        let warning = "validate_only has no effect on operation 1";
+
+        let rehearsed = operator.call(v1::ApplyPlanRequest {
+            parent: "environments/production".into(),
+            plan: Some(v1::AskPlan {
+                reason: "Tidy".into(),
+                steps: steps.clone(),
+                ..Default::default()
+            }),
+            validate_only: true,
+            ..Default::default()
+        });
+        assert_says(&rehearsed.unwrap().warnings.concat(), warning);
+        assert_ne!(operator.json("flag get checkout")["archived"], true);
+
+        let submitted = operator.call(v1::SubmitChangeRequest {
+            change: Some(v1::ChangeRequest {
+                name: "environments/production/changes/tidy".into(),
+                reason: "Tidy".into(),
+                operations: steps,
+                ..Default::default()
+            }),
+            ..Default::default()
+        });
+        let review = submitted.unwrap().review.unwrap();
+        assert_says(&review.warnings.concat(), warning);
+        assert_eq!(operator.json("flag get checkout")["archived"], true);
+    });
+}
+
+#[test]
+fn a_rollout_names_the_options_that_it_does_not_use() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create checkout");
+        operator.run("metric set signup --kind proportion --direction higher");
+        let said = |line: &str| {
+            let output = operator.attempt(line);
+            assert_eq!(output.exit_code, 0, "{line}: {output:?}");
+            output.stdout + &output.stderr
+        };
+
+        let start = "rollout start checkout --dry-run";
+        assert_says(
+            &said(&format!("{start} --guardrail signup:warm-up=10m")),
+            "The warm-up has no effect on the comparison of signup per user",
+        );
+        let plain = said(&format!(
+            "{start} --guardrail signup --stages 10,100 --watch 2h"
+        ));
+        assert!(!plain.contains("no effect"), "{plain}");
+
+        let timed = said(&format!(
+            "{start} --by-time --stages 10:1d,100:2h --stage-time 3h --watch 5h"
+        ));
+        assert_says(&timed, "--stage-time has no effect");
+        assert_says(&timed, "--watch has no effect");
+
+        let submit = "change submit --reason Launch --dry-run --";
+        assert_says(
+            &said(&format!(
+                "{submit} rollout start checkout --by-time --reason Ready"
+            )),
+            "--reason has no effect",
+        );
+    });
+}
+
+#[test]
+fn a_requested_flag_cannot_name_its_team() {
+    Story::play(1, |story| {
+        let line = "change submit --reason New -- flag create checkout --team payments";
+        let output = story.operator().attempt(line);
+        assert_eq!(output.exit_code, 2);
+        assert_says(&output.stderr, "leave out --team");
+    });
+}
+
+#[test]
+fn an_agents_dry_run_of_one_operation_is_never_applied() {
+    World::play(&HOME, |world| {
+        let address = mcp::start_server(world.story, &world.admin);
+        let archive = json!({"operation": "archive_flag", "name": "wallet", "validate_only": true});
+        let arguments = json!({"operations": [archive], "reason": "Tidy"});
+        let result = mcp::call_tool(
+            world.story,
+            &world.admin,
+            &address,
+            "apply_change",
+            &arguments,
+        );
+        assert_says(&result.to_string(), "cannot be set on one operation");
+        assert_ne!(world.admin.json("flag get wallet")["archived"], true);
+    });
+}
+
+#[test]
+fn offline_commands_name_the_options_that_they_do_not_use() {
+    World::play(&HOME, |world| {
+        let said = |line: &str| world.text(&world.attempt(line));
+
+        // The options are named before the file is read.
+        let sums = said("analyze --stats <flag.json> --share bold=10% --lower-is-better spend");
+        assert_says(&sums, "--share has no effect");
+        assert_says(&sums, "--lower-is-better has no effect");
+        assert!(!sums.contains("--mde"), "{sums}");
+
+        let rows =
+            "analyze <table.csv> --arm variant --control plain --metric bought --covariate spend";
+        assert!(!said(rows).contains("--covariate has no effect"));
+        assert_says(
+            &said(&format!("{rows} --method exact")),
+            "--covariate has no effect",
+        );
+
+        let fixed = "bandit simulate --arms .1,.2 --horizon 200 --seeds 2 --policy fixed";
+        assert_says(
+            &said(&format!("{fixed} --exploration 50%")),
+            "--exploration has no effect",
+        );
     });
 }

@@ -265,6 +265,14 @@ fn a_query_keeps_to_its_dates_and_can_be_handed_on() {
             control(&format!("--until {} --time-zone +06:00", date(story, 19)))[0],
             75.0
         );
+        let local = |options: &str| {
+            let query = format!("experiment query test --time-zone +06:00 {options}");
+            story.operator().json(&query)["byDay"].clone()
+        };
+        assert_eq!(local("")[0]["users"], 75);
+        let skipping = local(&format!("--skip-day {}", date(story, 19)));
+        assert_eq!(skipping[0]["day"], date(story, 20));
+        assert_eq!(skipping[2]["day"], date(story, 18));
         assert_eq!(control("--where 'tester != true'")[0], 800.0);
         assert_eq!(test.result().headline, verdict);
 
@@ -280,6 +288,27 @@ fn a_query_keeps_to_its_dates_and_can_be_handed_on() {
             [&rows[0][1], &rows[0][7], &rows[2][1]],
             ["'=1+1", "500", "a;b, \"c\""]
         );
+    });
+}
+
+#[test]
+fn a_monthly_gain_counts_a_loaded_audience_that_has_run_out_once() {
+    Story::play(1, |story| {
+        // 2,040 users, half as many on each day as on the day before.
+        let of_day = |day: i64| {
+            let users = 1_024_i64 >> day;
+            let start_ms = midnight_ms(story, 20 - day);
+            (0..users).map(move |user| start_ms + user * DAY_MS / users)
+        };
+        let test = Test {
+            story,
+            exposed_ms: (0..8).flat_map(of_day).collect(),
+        };
+        test.load_conversions("signup", [6, 9]);
+        test.load_exposures("--metric signup");
+
+        let users = test.result().expected_gain.unwrap().monthly_users();
+        assert!((users - 2_048.0).abs() < 1.0, "{users}");
     });
 }
 

@@ -242,3 +242,77 @@ fn few_tests_without_an_effect_have_a_segment_or_a_rule() {
         assert!(with_segment <= limit && with_rule <= limit);
     });
 }
+
+#[test]
+fn more_orders_make_no_segment_of_the_order_value() {
+    Story::play(1, |story| {
+        let row = |user: usize| {
+            let (country, usual) = [("US", 100), ("IN", 20)][user / 2 % 2];
+            let orders = usize::from(user / 4 % 10 < 5 + 3 * (user % 2));
+            let total = orders * (usual + user / 40 % 10);
+            format!("{},{country},{orders},{total}", VARIANTS[user % 2])
+        };
+        let file = csv(story, "variant,country,orders,total", (0..4_000).map(row));
+        let search = &story.operator().json(&format!(
+            "analyze {file} --arm variant --control control --metric basket=total:ratio/orders \
+             --segment country --discover"
+        ))["discovered"];
+
+        assert_eq!(search["candidates"], 2, "{search}");
+        assert!(items(&search["findings"]).is_empty(), "{search}");
+    });
+}
+
+#[test]
+fn users_without_an_order_count_in_both_commands() {
+    Story::play(1, |story| {
+        // The variant doubles the buyers, whose orders are a little smaller.
+        let row = |user: usize| {
+            let pays = user / 2 % 10 <= user % 2;
+            let total = if pays { ["50", "45"][user % 2] } else { "" };
+            format!("{},{},{total}", VARIANTS[user % 2], user / 20 % 3)
+        };
+        let file = csv(story, "variant,tier,paid", (0..1_200).map(row));
+        let analysis = story.operator().json(&format!(
+            "analyze {file} --arm variant --control control --metric paid:revenue"
+        ));
+        let report = uplift(story, &file, "");
+
+        assert_same_effect(&analysis, &report);
+        assert_says(&report["notes"].to_string(), "missing counts as 0");
+    });
+}
+
+#[test]
+fn uplift_names_a_split_that_blocks_the_analysis() {
+    Story::play(1, |story| {
+        for loses_users in [false, true] {
+            let pays = |user: usize| user / 2 % 10 < 2;
+            let is_lost = |user: usize| loses_users && user % 2 == 1 && user / 2 % 10 > 6;
+            let row = |user: usize| {
+                let paid = u8::from(pays(user));
+                format!("{},{},{paid}", VARIANTS[user % 2], user / 20 % 3)
+            };
+            let rows = (0..1_200).filter(|user| !is_lost(*user)).map(row);
+            let file = csv(story, "variant,tier,paid", rows);
+            let notes = uplift(story, &file, "")["notes"].to_string();
+
+            assert_eq!(notes.contains("--users 600,420"), loses_users, "{notes}");
+            assert_eq!(notes.contains("mismatch"), loses_users, "{notes}");
+        }
+    });
+}
+
+#[test]
+fn a_narrow_prior_at_the_planned_lift_has_the_power_as_its_assurance() {
+    Story::play(1, |story| {
+        for lift in ["0.1", "-0.1"] {
+            let plan = story.operator().json(&format!(
+                "design power --baseline .05 --lift {lift} --units 40000 --prior {lift},0.0001"
+            ));
+            let gap = number(&plan["assurance"]) - number(&plan["power"]);
+
+            assert!(gap.abs() < 0.001, "{plan}");
+        }
+    });
+}

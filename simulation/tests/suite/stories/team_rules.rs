@@ -1,0 +1,131 @@
+//! Approval, teams and freezes also bind a write's later effects.
+
+use featureops_simulation::story::{HOUR, MINUTE, Story};
+use serde_json::json;
+
+use super::assert_says;
+use super::matrix::doors::mcp;
+
+#[test]
+fn one_person_cannot_keep_an_experiments_autopilot() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let author = admin.invite("author", "--role edit --role operate");
+        author.run("flag create cart");
+        author.run("experiment run cart --metric purchase --autopilot");
+        admin.run("change policy --require-approval");
+
+        for level in ["autopilot", "bounded"] {
+            let kept = author.attempt(&format!("autonomy set cart --growth {level}"));
+            assert_says(&kept.stderr, "requires approval");
+        }
+        author.run("autonomy set cart --protection recommend");
+        assert_says(&author.run("autonomy get cart"), "growth A5");
+
+        author.run("experiment stop cart-test");
+        assert_says(&author.run("autonomy get cart"), "growth A2");
+    });
+}
+
+#[test]
+fn only_a_teams_reviewer_approves_its_new_flag() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let author = admin.invite("author", "--role member --role edit");
+        let reviewer = admin.invite("reviewer", "--role member --role approve");
+        let outsider = admin.invite("outsider", "--role member --role approve");
+        let lead = admin.invite("lead", "--role approve");
+        admin.run("team set pay --member author --reviewer reviewer --require-reviewer");
+        admin.run("team set search --member outsider");
+        admin.run("change policy --require-approval");
+        author.run("change submit --id new --reason test -- flag create wallet + flag on wallet");
+
+        let refusal = outsider.attempt("change approve new").stderr;
+        assert_says(&refusal, "for the team pay");
+        let refusal = lead.attempt("change approve new").stderr;
+        assert_says(&refusal, "only a reviewer of the team pay");
+
+        reviewer.run("change approve new");
+        assert_eq!(admin.json("flag get wallet")["team"], "pay");
+    });
+}
+
+#[test]
+fn a_creator_cannot_take_a_flag_from_its_team_later() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let stayer = admin.invite("stayer", "--role member --role edit");
+        let leaver = admin.invite("leaver", "--role member --role edit");
+        admin.run("team set pay --member stayer --member leaver");
+        stayer.run("flag create wallet");
+        leaver.run("flag create refunds");
+        admin.run("team set search --member stayer --member leaver");
+        admin.run("team set pay --remove leaver");
+
+        let refusal = leaver.attempt("team assign search --flag refunds").stderr;
+        assert_says(&refusal, "only an admin or a reviewer");
+        stayer.run("flag create ranking --team search");
+
+        story.skip(2 * HOUR);
+        let refusal = stayer.attempt("team assign search --flag wallet").stderr;
+        assert_says(&refusal, "only an admin or a reviewer");
+    });
+}
+
+#[test]
+fn a_duration_that_ends_in_a_freeze_turns_on_no_flag() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create launched");
+        operator.run("flag on launched");
+        operator.run("flag create planned");
+        for flag in ["launched", "planned"] {
+            operator.run(&format!(
+                "experiment run {flag} --metric purchase --duration 1h"
+            ));
+        }
+        operator.run("freeze add --for 3h --reason Holidays");
+        let is_closed = |flag: &str| {
+            let experiment = operator.json(&format!("experiment get {flag}-test"));
+            experiment["enrollmentCloseTime"].is_string()
+        };
+
+        story.skip(2 * HOUR);
+        story.wait(MINUTE);
+        assert!(!is_closed("launched"));
+        assert!(is_closed("planned"));
+
+        story.skip(HOUR);
+        story.wait(MINUTE);
+        assert!(is_closed("launched"));
+    });
+}
+
+#[test]
+fn an_agent_with_a_persons_token_raises_nothing_that_is_held() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let developer = admin.invite("developer", "--role edit");
+        for flag in ["wallet", "banner", "search"] {
+            admin.run(&format!("flag create {flag}"));
+        }
+        admin.run("rollout start search --by-time --stages 30:1h,100 --on-harm undo");
+        admin.run("alarm search --source pager --reason errors");
+
+        let address = mcp::start_server(story, &developer);
+        let apply = |text: &str| {
+            let arguments = json!({"text": text, "reason": "Test"});
+            mcp::call_tool(story, &developer, &address, "apply_change", &arguments).to_string()
+        };
+        let refusal = "an agent needs a person's approval";
+        assert_says(&apply("turn on search"), refusal);
+        apply("turn on banner");
+        assert_says(&admin.run("flag get banner"), "100% on");
+
+        admin.run("freeze add --for 3h --reason Holidays");
+        assert_says(&apply("turn on wallet"), refusal);
+        assert_says(&admin.run("flag get wallet"), "100% off");
+        apply("turn off banner");
+        assert_says(&admin.run("flag get banner"), "100% off");
+    });
+}
