@@ -1,4 +1,4 @@
-# From the top of the repository: docker build -f nodes/deploy/Dockerfile -t featureops:0.1.4 .
+# From the top of the repository: docker build -f nodes/deploy/Dockerfile -t featureops:0.1.5 .
 FROM rust:1.90-slim-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends g++ make perl
 WORKDIR /source

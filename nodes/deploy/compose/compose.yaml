@@ -1,6 +1,6 @@
 # Three nodes on one machine. See README.md; the first start is by compose.bootstrap.yaml, too.
 x-node: &node
-  image: featureops:0.1.4
+  image: featureops:0.1.5
   restart: unless-stopped
   # Longer than the drain (drain_timeout_seconds, 10 s) and the last sync.
   stop_grace_period: 30s

@@ -2,7 +2,7 @@
 import { text } from "./context.js";
 
 /** As in package.json. */
-const VERSION = "0.1.4";
+const VERSION = "0.1.5";
 const MAX_NAME_CHARACTERS = 64;
 
 /** The value of `x-user-agent`, which the CORS rules of every released node allow. */
