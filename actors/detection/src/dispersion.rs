@@ -15,7 +15,7 @@ const MAX_CHANGE: f64 = 9.0;
 const MAX_HARMLESS: f64 = 30.0;
 /// Slow noise is assumed to last about this many minutes.
 const SLOW_MINUTES: f64 = 10.0;
-/// Its variance is then at most this multiple of what consecutive changes show of it.
+/// The variance of slow noise is at most this multiple of the excess over 1 that consecutive changes show.
 const SLOW_FACTOR: f64 = 10.0;
 
 /// Observations that the initial shared estimate, sampling error alone, is worth.
@@ -80,6 +80,7 @@ pub struct Noise {
     variance: f64,
     /// The mean log of the squared changes, which an intermittent fault raises far less than their mean.
     log_variance: f64,
+    /// The variance on the harmless side. Unlike the shared estimate, it is not a ratio.
     harmless: f64,
     previous: Option<f64>,
 }

@@ -42,6 +42,7 @@ pub const FEATURE_LEVELS: [(u32, &str); 9] = *levels::SUMMARIES
     .expect("released levels stay in the table");
 
 /// The feature level that a command needs. There is no default, so a new command does not compile without one.
+/// The first arm that matches wins. Of the arms that can match one command, the one with the highest level must come first.
 #[expect(clippy::too_many_lines, reason = "a table of all commands")]
 fn needed(kind: &C) -> u32 {
     match kind {
@@ -264,10 +265,11 @@ fn needed(kind: &C) -> u32 {
 }
 
 /// The level to which a command sets the cluster, or 0 if it sets none.
-fn brought(kind: &C) -> u32 {
+fn level_set_by(kind: &C) -> u32 {
     match kind {
         C::Initialize(c) => c.feature_level,
-        // A raise is rejected unless it lists the members and all support the level. It must not halt this node then.
+        // A raise is rejected unless it lists the members and all support the level.
+        // A rejected raise sets no level, so it cannot halt this node.
         C::RaiseLevel(c) if is_said(c) && behind(c).is_none() => c.feature_level,
         _ => 0,
     }
@@ -346,8 +348,8 @@ impl State {
     }
 
     /// The reason to halt, if a command sets the cluster to a level that this build does not support.
-    pub(crate) fn beyond(&self, kind: &C) -> Option<String> {
-        check_known(brought(kind), self.feature_level_max()).err()
+    pub(crate) fn reason_to_halt(&self, kind: &C) -> Option<String> {
+        check_known(level_set_by(kind), self.feature_level_max()).err()
     }
 
     /// Checks a command before it is proposed: members that run an older release could not decode it.

@@ -66,9 +66,9 @@ impl Sent {
     /// Adds a message to the hash. A request with user ids is hashed without them, and its handler passes the log's command
     /// here, which has only the hashes of those ids.
     #[must_use]
-    pub fn with(self, turned: &impl Message) -> Self {
+    pub fn with(self, with_hashed_ids: &impl Message) -> Self {
         Self {
-            hash: self.hash.map(|of_rest| of_rest ^ hash(turned)),
+            hash: self.hash.map(|of_rest| of_rest ^ hash(with_hashed_ids)),
             ..self
         }
     }
@@ -230,13 +230,13 @@ impl Meant for v1::SetFlagRequest {
             && named.iter().all(|path| path != "*")
             && let Some(written) = self.flag.clone()
         {
-            let none = Flag {
+            let name_only = Flag {
                 name: written.name.clone(),
                 ..Flag::default()
             };
 
             // The handler rejects an invalid mask later, so the hash of such a request does not matter.
-            self.flag = definition::merge(none, written, named).ok();
+            self.flag = definition::merge(name_only, written, named).ok();
         }
 
         self.flag = self.flag.map(definition::flag);
@@ -269,7 +269,8 @@ impl Meant for v1::EraseUnitRequest {
         &self.request_id
     }
 
-    /// Leaves out the user id, so that a reader of the log cannot check a guessed id against the hash.
+    /// Keeps only the parent, so that a reader of the log cannot check a guessed user id against the hash.
+    /// The handler adds eight bits of the id's hash through [`Sent::with`].
     fn meant(self) -> Self {
         Self {
             parent: self.parent,
@@ -279,7 +280,7 @@ impl Meant for v1::EraseUnitRequest {
 }
 
 /// A schedule without the fields that the server fills.
-fn scheduled(mut schedule: v1::Schedule) -> v1::Schedule {
+fn schedule_definition(mut schedule: v1::Schedule) -> v1::Schedule {
     if let Some(Action::Change(change)) = &mut schedule.action {
         change.flag = change.flag.take().map(definition::flag);
     }

@@ -306,12 +306,12 @@ fn check(units: &Units, search: Search) -> Result<(), SearchError> {
     if units.dimensions.len() > DIMENSIONS_MAX {
         return Err(SearchError::Shape("too many dimensions to search"));
     }
-    let even = units.hashes.len() == len
+    let lengths_match = units.hashes.len() == len
         && units.treated.len() == len
         && units.codes.len() == units.dimensions.len()
         && units.codes.iter().all(|codes| codes.len() == len);
 
-    if !even {
+    if !lengths_match {
         return Err(SearchError::Shape("the columns have different lengths"));
     }
     let known = |(dimension, codes): (&Dimension, &Vec<u16>)| {
@@ -375,11 +375,11 @@ impl Direction {
         let p_values: Vec<f64> = candidates
             .iter()
             .zip(&proposing_z)
-            .map(|(candidate, side)| {
+            .map(|(candidate, z)| {
                 let (effect, error) = self.contrast(&candidate.confirming, &self.whole.confirming);
-                let known = error > 0.0 && *side != 0.0;
+                let known = error > 0.0 && *z != 0.0;
                 if known {
-                    normal_cdf(-side.signum() * effect / error)
+                    normal_cdf(-z.signum() * effect / error)
                 } else {
                     1.0
                 }
@@ -395,13 +395,13 @@ impl Direction {
         let corrected = correct(&weighted, self.alpha, Correction::BenjaminiHochberg);
         let mut found = Vec::new();
         let results = candidates.iter().zip(weights.iter().zip(&proposing_z));
-        for ((candidate, (weight, side)), (is_significant, adjusted)) in
+        for ((candidate, (weight, z)), (is_significant, adjusted)) in
             results.zip(corrected.reject.iter().zip(&corrected.adjusted))
         {
-            if *is_significant && self.exceeds_others(candidate, side.signum()) {
-                let bound =
+            if *is_significant && self.exceeds_others(candidate, z.signum()) {
+                let selection_z =
                     -normal_quantile((self.alpha * weight / candidates.len() as f64).min(0.5));
-                let finding = self.finding(units, candidate, bound, *adjusted);
+                let finding = self.finding(units, candidate, selection_z, *adjusted);
                 found.push(CodedFinding {
                     conditions: candidate.conditions.clone(),
                     finding,
@@ -424,15 +424,21 @@ impl Direction {
         self.against == Against::Others || both * core::f64::consts::FRAC_1_SQRT_2 > BEYOND_OTHERS_Z
     }
 
-    fn finding(&self, units: &Units, candidate: &Candidate, bound: f64, adjusted: f64) -> Finding {
+    fn finding(
+        &self,
+        units: &Units,
+        candidate: &Candidate,
+        selection_z: f64,
+        adjusted: f64,
+    ) -> Finding {
         let count = candidate.proposing.units + candidate.confirming.units;
         let effect = candidate.confirming.mean();
         let error = candidate.confirming.error();
 
-        // The score's variance is that of the outcome over e (1 - e).
+        // A score's variance is the outcome's variance divided by share * (1 - share).
         let share = self.search.treated_share;
         let spread = libm::sqrt(candidate.confirming.variance() * share * (1.0 - share));
-        let corrected_effect = corrected(effect, error, bound);
+        let corrected_effect = corrected(effect, error, selection_z);
         let per_arm = units_for_means(corrected_effect / spread, GOAL).ok();
         Finding {
             conditions: candidate
@@ -471,13 +477,13 @@ fn beyond_others(segment: &sums::Sums, whole: &sums::Sums) -> (f64, f64) {
 
 /// Test weights with mean 1. Each level has a fixed share, which the proposing half distributes.
 fn weights(candidates: &[Candidate], proposing_z: &[f64]) -> Vec<f64> {
-    let raw_weight = |side: &f64| libm::exp(WEIGHT_PER_Z * side.abs().min(WEIGHTED_Z_MAX));
+    let raw_weight = |z: &f64| libm::exp(WEIGHT_PER_Z * z.abs().min(WEIGHTED_Z_MAX));
     let sum_of = |level: usize| {
         let at_level = candidates
             .iter()
             .zip(proposing_z)
             .filter(|(candidate_segment, _)| candidate_segment.conditions.len() == level);
-        at_level.map(|(_, side)| raw_weight(side)).sum::<f64>()
+        at_level.map(|(_, z)| raw_weight(z)).sum::<f64>()
     };
 
     let sums = [sum_of(1), sum_of(2)];
@@ -487,10 +493,10 @@ fn weights(candidates: &[Candidate], proposing_z: &[f64]) -> Vec<f64> {
     };
 
     let all = candidates.len() as f64;
-    let weight = |(candidate, side): (&Candidate, &f64)| {
+    let weight = |(candidate, z): (&Candidate, &f64)| {
         let level = usize::from(candidate.conditions.len() > 1);
         let of = |levels: &[f64; 2]| levels.get(level).copied().unwrap_or(1.0);
-        all * of(&shares) * raw_weight(side) / of(&sums)
+        all * of(&shares) * raw_weight(z) / of(&sums)
     };
 
     candidates.iter().zip(proposing_z).map(weight).collect()

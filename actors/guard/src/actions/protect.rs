@@ -5,7 +5,7 @@
 //! It also advances rollouts, and follows their [`crate::actions::course`]. [`crate::versions`] says what earlier policies lack.
 //!
 //! A hold lasts at least five periods, and a variant is stepped down at most once in 15. Unless a failure rate is gross, a
-//! rollback follows a step-down by a quarter of a period. Below autonomy A3 nothing is held.
+//! rollback follows a step-down by a quarter of a period. Below autonomy A3, no decision applies without approval.
 
 use featureops_detection::canary::next_stage;
 use featureops_proto::v1::guard_coverage::Problem;
@@ -216,13 +216,13 @@ fn lasts_at_smallest_share(
     inputs: &GuardInputs,
     arm: &GuardArm,
     harm: &Harm,
-    stepped_ms: Option<i64>,
+    since_step_down_ms: Option<i64>,
 ) -> bool {
     let long_ago = 1..=inputs.log_time_ms - LASTING_DOUBT_PERIODS * inputs.period_ms;
     let has_lasted = match course::of(inputs) {
         Some(_) => inputs.lasting_doubt.is_some(),
         None => {
-            stepped_ms.is_some()
+            since_step_down_ms.is_some()
                 || inputs
                     .progress
                     .iter()
@@ -237,7 +237,7 @@ fn lasts_at_smallest_share(
         && harm.caveat.is_empty()
         && arm.basis_points > 0
         && next_stage(arm.basis_points) == arm.basis_points
-        && stepped_ms.is_none_or(|ms| ms >= HORIZON * inputs.period_ms)
+        && since_step_down_ms.is_none_or(|ms| ms >= HORIZON * inputs.period_ms)
 }
 
 /// Chooses how to reduce a harmful variant's traffic.
@@ -256,30 +256,30 @@ fn reduction(
         .as_ref()
         .and_then(|progress| progress.step_down_ms.get(&arm.variant));
 
-    let stepped_ms = stepped.map(|time_ms| inputs.log_time_ms - time_ms);
+    let since_step_down_ms = stepped.map(|time_ms| inputs.log_time_ms - time_ms);
 
     // Lowering a split does not help users whom a fixed rule serves.
     let can_step = arm.adjustable
         && harm.reading.evidence() != GuardEvidence::Tagged
         && next_stage(arm.basis_points) < arm.basis_points
-        && stepped_ms.is_none_or(|ms| ms >= HORIZON * inputs.period_ms);
+        && since_step_down_ms.is_none_or(|ms| ms >= HORIZON * inputs.period_ms);
 
     // A proposal goes straight to the strongest action, since nobody may be there to approve the first step.
     let gradual = inputs.automatic && !harm.gross && harm.caveat.is_empty();
     match harm.action {
-        GuardAction::Rollback if gradual && can_step && stepped_ms.is_none() => {
+        GuardAction::Rollback if gradual && can_step && since_step_down_ms.is_none() => {
             Some(GuardAction::StepDown)
         }
         // Late reports get a quarter of a period to correct the picture.
         GuardAction::Rollback
-            if gradual && stepped_ms.is_some_and(|ms| ms < inputs.period_ms / 4) =>
+            if gradual && since_step_down_ms.is_some_and(|ms| ms < inputs.period_ms / 4) =>
         {
             None
         }
         GuardAction::Rollback if arm.adjustable && others_healthy => Some(GuardAction::RemoveArm),
         GuardAction::Rollback => Some(GuardAction::Rollback),
         GuardAction::StepDown if can_step && harm.caveat.is_empty() => Some(GuardAction::StepDown),
-        GuardAction::StepDown if lasts_at_smallest_share(inputs, arm, harm, stepped_ms) => {
+        GuardAction::StepDown if lasts_at_smallest_share(inputs, arm, harm, since_step_down_ms) => {
             let is_served = |other: &&GuardArm| other.basis_points > 0;
             let has_others = inputs.arms.iter().skip(1).filter(is_served).count() > 1;
             Some(if arm.adjustable && has_others {
@@ -319,7 +319,7 @@ fn of_harm(verdict: &Verdict, lead: &Harm, action: GuardAction) -> GuardDecision
     }
 }
 
-fn undoes(inputs: &GuardInputs) -> bool {
+fn rollback_restores_share(inputs: &GuardInputs) -> bool {
     inputs
         .stage
         .as_ref()
@@ -361,7 +361,7 @@ fn reduce(inputs: &GuardInputs, assessment: &Assessment) -> Option<GuardDecision
     let is_own =
         |stage: &GuardStage| [ALL_TRAFFIC, &stage.variant].contains(&harm.reading.variant.as_str());
     let undo = action == GuardAction::Rollback
-        && undoes(inputs)
+        && rollback_restores_share(inputs)
         && inputs.stage.as_ref().is_some_and(is_own);
     Some(GuardDecision {
         undo,
@@ -506,7 +506,7 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
 
         Some((
             GuardDecision {
-                undo: undoes(inputs),
+                undo: rollback_restores_share(inputs),
                 ..guard
             },
             reason,
@@ -521,10 +521,10 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
             .as_ref()
             .is_some_and(|(guard, _)| !guard.needs_approval);
 
-    let is_proposed = reduction.is_some();
+    let has_reduction = reduction.is_some();
     let next = hold_or_release(inputs, assessment).filter(|(guard, _)| {
         if guard.release {
-            !is_proposed
+            !has_reduction
         } else {
             !is_final
         }
@@ -617,7 +617,7 @@ fn kind(guard: &GuardDecision) -> (i32, bool, bool, i32) {
 /// Runs the guard's rules again on these inputs, and returns the decision that has the same action as `like`.
 /// It shows whether a recorded decision can be reproduced.
 pub(crate) fn recompute(inputs: GuardInputs, like: &GuardDecision) -> Option<Decision> {
-    // The question about a long watch rests only on the time, so its record lacks what keeps the watch from ending.
+    // The question about a long watch depends only on the time. Its record omits what delays the watch, so `steps` may not return it.
     let question = course::long_watch(&inputs).map(|guard| (guard, String::new()));
     let step = steps(&inputs, &assess(&inputs))
         .into_iter()
@@ -657,6 +657,7 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
         .filter(|coverage| holds_growth(coverage));
 
     let mut problems: Vec<GuardCoverage> = problems.cloned().collect();
+    // A rollback's record must keep the guardrails that roll back on missing data, so they come first.
     problems.sort_by_key(|coverage| {
         on_missing(coverage) != OnMissing::RollBack && guard.action() == GuardAction::Rollback
     });

@@ -193,7 +193,7 @@ impl State {
             }
         };
 
-        if let Some(why) = self.beyond(&command.kind) {
+        if let Some(why) = self.reason_to_halt(&command.kind) {
             self.stopped_at_level = Some(why.clone());
             return Err(stop(Invariant::L2Entry, why));
         }
