@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::repository::{Progress, Repository, Source, extension};
-use crate::scan::{Kind, Reference, Scan, Survey, survey};
+use crate::scan::{Kind, Reference, Survey, survey};
 use crate::sdk::{FLAG_WORDS, Wrapper};
 use crate::syntax::{contains_any, listed};
 
@@ -31,7 +31,7 @@ fn is_quoted(reference: &Reference) -> bool {
 }
 
 /// Whether a mention reads its key, although the scan recognized no call around it.
-fn is_likely_read(mention: &Reference, source: &Source, scan: &Scan) -> bool {
+fn is_likely_read(mention: &Reference, source: &Source, surveyed: &Survey) -> bool {
     if !is_quoted(mention) {
         return false;
     }
@@ -45,7 +45,8 @@ fn is_likely_read(mention: &Reference, source: &Source, scan: &Scan) -> bool {
     let around_key = mention.code.replace(&mention.key, "");
     let suggests_read =
         contains_any(&around_key, FLAG_WORDS) || contains_any(&around_key, READER_WORDS);
-    let mut dynamic_calls = scan.dynamic.iter();
+    let notes = surveyed.scan.dynamic.iter();
+    let mut dynamic_calls = notes.filter(|note| !surveyed.to_review.contains(*note));
     let is_in_call =
         dynamic_calls.any(|call| call.path == mention.path && call.line == mention.line);
     is_in_call || suggests_read && (source.is_code() || is_template)
@@ -64,7 +65,8 @@ pub fn broken_reads(
         let all = [keys.live.as_slice(), keys.archived.as_slice()].concat();
         survey(repository, wrappers, &all, progress)
     });
-    let Survey { scan, guessed, .. } = of_all.as_ref().unwrap_or(of_live);
+    let surveyed = of_all.as_ref().unwrap_or(of_live);
+    let Survey { scan, guessed, .. } = surveyed;
 
     let live: BTreeSet<&String> = keys.live.iter().collect();
     let sources: BTreeMap<&String, &Source> = repository
@@ -77,7 +79,7 @@ pub fn broken_reads(
         Kind::Call => !guessed.contains(*reference) || keys.archived.contains(&reference.key),
         Kind::Mention => sources
             .get(&reference.path)
-            .is_some_and(|source| is_likely_read(reference, source, scan)),
+            .is_some_and(|source| is_likely_read(reference, source, surveyed)),
     };
 
     scan.references

@@ -1,6 +1,6 @@
 //! Keys that are built at run time, and the patterns of keys that they can produce.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::constants::{Constants, original_name};
 use crate::evaluations::Evaluation;
@@ -8,13 +8,15 @@ use crate::mentions::is_comment;
 use crate::repository::{Note, Source, extension, is_test};
 use crate::scan::excerpt;
 use crate::sdk::FLAG_WORDS;
-use crate::spelling::normalized;
+use crate::spelling::{is_one_of, normalized, subwords};
 use crate::syntax::{Grammar, Node, STRINGS, contains_any, listed, words};
 use crate::wrappers::{function_name, parameter_of};
 
 const MAX_LINE_BYTES: usize = 500;
 /// A string with fewer fixed letters and digits, such as `{count}s`, fits keys by chance.
 const MIN_FIXED_CHARS: usize = 3;
+/// Per pattern.
+const MAX_FITTING_LINES: usize = 5;
 const QUOTES: [char; 3] = ['"', '\'', '`'];
 const JOINERS: [char; 4] = ['.', ':', '-', '_'];
 /// Templates, and scripts with components.
@@ -24,6 +26,12 @@ const READS: &str = "enabled variation checkgate gettreatment booleanvalue strin
     floatvalue doublevalue objectvalue booleandetails stringdetails";
 /// Functions that call their first argument with each element of a list.
 const MAPPERS: &str = "map flatMap filter find some every forEach anyMatch allMatch noneMatch any all Select Where Any All";
+/// Functions and objects that take a message, a path, a metric's name or a cache's key.
+const OTHER_CALLEES: &str = "print println printf puts console log logger logging error exception valueerror keyerror \
+    runtimeerror open path filepath cache redis statsd metrics getelementbyid queryselector classlist t i18n";
+/// Attributes that name or style an element, up to the quote of their value.
+const OTHER_ATTRIBUTES: &str =
+    r#"key={ id={ className={ class={ htmlFor={ data-testid={ :key=" :id=" :class=" class="#;
 
 /// A string with `*` in place of its substitutions: `${a}`, `#{a}`, `{a}`, `$a` and `%s`.
 pub fn glob(template: &str) -> String {
@@ -172,30 +180,118 @@ fn built_key<'l>(above: &str, line: &'l str, at: usize, quote: &str) -> Option<(
     takes_key(&format!("{} {before}", above.trim())).then_some(built)
 }
 
-/// The lines of a file that build a string which can be the key, whatever they pass it to.
-pub fn fitting_strings(source: &Source, key: &str) -> Vec<Note> {
-    let mut notes = Vec::new();
+/// A string with substitutions that has the form of a key.
+struct BuiltString<'s> {
+    line: usize,
+    /// The line up to the opening quote.
+    head: &'s str,
+    text: &'s str,
+    pattern: String,
+}
+
+impl BuiltString<'_> {
+    fn note(&self, source: &Source, subject: &str) -> Note {
+        let message = format!(
+            "`{}` can be {subject}; if it goes to a function that reads flags, name that with --wrapper",
+            excerpt(self.text)
+        );
+        Note::new(&source.path, self.line, message)
+    }
+
+    /// Whether it is plainly something else than a flag's key, such as a glob, a message or an element's id.
+    fn has_other_use(&self) -> bool {
+        if self.text.contains('*') {
+            return true;
+        }
+        if takes_key(self.head) {
+            return false;
+        }
+
+        let attribute = self.head.rsplit([' ', '\t']).next().unwrap_or_default();
+        if listed(OTHER_ATTRIBUTES, attribute) {
+            return true;
+        }
+
+        // A string can have a prefix, as in `f"…"`.
+        let Some(call) = self.head.trim_end_matches(['f', '$']).strip_suffix('(') else {
+            return false;
+        };
+        let callee = call.rsplit([' ', '(', '=']).next().unwrap_or_default();
+        words(callee).any(|name| is_one_of(OTHER_CALLEES, name))
+    }
+}
+
+/// The built strings of a file, whatever it passes them to.
+fn built_strings(source: &Source) -> Vec<BuiltString<'_>> {
+    let mut found = Vec::new();
     for (line, number) in source.text.lines().zip(1..) {
         if line.len() >= MAX_LINE_BYTES || is_comment(line) {
             continue;
         }
-        let fitting = line
-            .match_indices(QUOTES)
-            .filter_map(|(at, quote)| built_string(line, at, quote))
-            .find(|(_, pattern)| {
-                pattern.matches(char::is_alphanumeric).count() >= MIN_FIXED_CHARS
-                    && matches(pattern, key)
-            });
-
-        if let Some((text, _)) = fitting {
-            let message = format!(
-                "`{}` can be this key; if it goes to a function that reads flags, name that with --wrapper",
-                excerpt(text)
-            );
-            notes.push(Note::new(&source.path, number, message));
+        for (at, quote) in line.match_indices(QUOTES) {
+            let Some((text, pattern)) = built_string(line, at, quote) else {
+                continue;
+            };
+            if pattern.matches(char::is_alphanumeric).count() >= MIN_FIXED_CHARS {
+                found.push(BuiltString {
+                    line: number,
+                    head: line.get(..at).unwrap_or_default(),
+                    text,
+                    pattern,
+                });
+            }
         }
     }
-    notes
+    found
+}
+
+/// The lines of a file that build a string which can be the key, whatever they pass it to.
+pub fn fitting_strings(source: &Source, key: &str) -> Vec<Note> {
+    let mut strings = built_strings(source);
+    strings.retain(|built| matches(&built.pattern, key));
+    strings.dedup_by_key(|built| built.line);
+    strings
+        .iter()
+        .map(|built| built.note(source, "this key"))
+        .collect()
+}
+
+/// Whether a pattern matches a key without cutting a word, as `*ing` cuts `pricing`. A number may follow a word.
+fn matches_whole_words(pattern: &str, key: &str) -> bool {
+    let is_in_key = |fixed: &str| {
+        subwords(key).any(|word| word == fixed || word.trim_end_matches(char::is_numeric) == fixed)
+    };
+    matches(pattern, key) && subwords(pattern).all(is_in_key)
+}
+
+/// The patterns of the built strings outside tests that can be one of the keys, each with its first lines.
+pub fn fitting_patterns(sources: &[Source], keys: &[&str]) -> BTreeMap<String, Vec<Note>> {
+    let mut found = BTreeMap::<String, Vec<Note>>::new();
+    if keys.is_empty() {
+        return found;
+    }
+
+    let code = sources
+        .iter()
+        .filter(|source| source.is_code() && !is_test(&source.path));
+
+    for source in code {
+        for built in built_strings(source) {
+            if built.has_other_use() {
+                continue;
+            }
+            let fitting = keys
+                .iter()
+                .find(|key| matches_whole_words(&built.pattern, key));
+            let Some(key) = fitting else { continue };
+
+            let notes = found.entry(built.pattern.clone()).or_default();
+            if notes.len() < MAX_FITTING_LINES {
+                notes.push(built.note(source, &format!("a key such as '{key}'")));
+            }
+        }
+    }
+    found
 }
 
 /// A note if an evaluation's key is imported from a package that was not found, unless its name spells the key.
@@ -280,8 +376,10 @@ impl DynamicKeys {
         }
         if evaluation.key.is_none() {
             let message = format!("dynamic key `{}`", excerpt(key_node.text()));
+            let note = outside_key(constants, evaluation)
+                .unwrap_or_else(|| Note::new(&node.tree.path, node.line(), message));
             self.sites.push(DynamicKey {
-                note: Note::new(&node.tree.path, node.line(), message),
+                note,
                 pattern: pattern(constants, key_node),
                 wrapper: wrapper.map(|name| name.text().to_owned()),
                 is_object: node == key_node,

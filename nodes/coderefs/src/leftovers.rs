@@ -97,9 +97,11 @@ pub fn leftovers(
         }
     }
 
+    // The strings behind the guessed patterns are among the places to review.
     let patterns = surveyed
         .dynamic_patterns
         .iter()
+        .filter(|pattern| !surveyed.guessed_patterns.contains(*pattern))
         .filter(|pattern| *pattern != "*" && dynamic::matches(pattern, key));
 
     found.doubts.extend(patterns.map(|pattern| {

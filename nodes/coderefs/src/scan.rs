@@ -43,7 +43,7 @@ pub struct Scan {
     pub lines: usize,
     /// Sorted by key, path and line.
     pub references: Vec<Reference>,
-    /// Evaluations whose key is only known at run time.
+    /// Evaluations whose key is only known at run time, and built strings that can be a key without references.
     pub dynamic: Vec<Note>,
     /// Known keys without a reference.
     pub unreferenced: Vec<String>,
@@ -105,6 +105,12 @@ pub struct Survey {
     /// The calls that only a function's name marks as reads of a flag, such as `plan.has_feature("sso")`.
     #[serde(skip)]
     pub(crate) guessed: BTreeSet<Reference>,
+    /// The dynamic patterns that come from strings which no recognized call takes.
+    #[serde(skip)]
+    pub(crate) guessed_patterns: BTreeSet<String>,
+    /// The notes of `scan.dynamic` that only ask for a look: those strings, and keys taken from a package's namesake.
+    #[serde(skip)]
+    pub(crate) to_review: BTreeSet<Note>,
 }
 
 /// Finds every evaluation, and every mention of the known keys. `known_keys` may be empty.
@@ -136,6 +142,7 @@ pub fn survey(
     let mut dynamic = DynamicKeys::default();
     let mut mentions = BTreeMap::<String, Mentions>::new();
     let mut guessed = BTreeSet::new();
+    let mut to_review = BTreeSet::new();
     let mut uncounted = BTreeMap::<String, Vec<Reference>>::new();
     for (done, source) in repository.sources.iter().enumerate() {
         progress(scan.files + done, 2 * scan.files);
@@ -155,6 +162,9 @@ pub fn survey(
         dynamic.add_unrecognized(source, &evaluations);
         for evaluation in evaluations {
             dynamic.add(&index.constants, &evaluation);
+            if evaluation.key.is_some() && !is_test(&source.path) {
+                to_review.extend(dynamic::outside_key(&index.constants, &evaluation));
+            }
             let Some(key) = evaluation.key else { continue };
             calls.extend(
                 [evaluation.node, evaluation.key_node].map(|node| (key.clone(), node.line())),
@@ -187,31 +197,14 @@ pub fn survey(
     add_second_flags(&mut scan, &known);
 
     scan.references.sort();
-    let (sites, unknown) = dynamic.into_sites();
-    let mut patterns: BTreeSet<_> = sites
-        .iter()
-        .filter(|site| !is_test(&site.note.path))
-        .map(|site| site.pattern.clone())
-        .collect();
+    let mut patterns = add_dynamic_keys(&mut scan, dynamic, repository, &known);
 
-    scan.dynamic = sites.into_iter().map(|site| site.note).collect();
-    let used: BTreeSet<_> = scan
-        .references
-        .iter()
-        .filter(|found| !found.test)
-        .map(|found| found.key.as_str())
-        .collect();
-
-    let absent: Vec<_> = known
-        .difference(&used)
-        .copied()
-        .filter(|key| !is_built(&patterns, key))
-        .collect();
-
-    for fragment in fragments::find(&repository.sources, absent.into_iter(), &known, &unknown) {
-        patterns.insert(fragment.pattern);
-        scan.dynamic.push(fragment.note);
-    }
+    let absent = absent_keys(&scan, &known, &patterns);
+    let fitting = dynamic::fitting_patterns(&repository.sources, &absent);
+    let guessed_patterns = fitting.keys().cloned().collect();
+    patterns.extend(fitting.keys().cloned());
+    to_review.extend(fitting.into_values().flatten());
+    scan.dynamic.extend(to_review.iter().cloned());
 
     let referenced: BTreeSet<&str> = scan
         .references
@@ -248,7 +241,53 @@ pub fn survey(
         uncertain,
         uncounted,
         guessed,
+        guessed_patterns,
+        to_review,
     }
+}
+
+/// Notes the dynamic keys, and the quoted parts of absent keys. Returns their patterns outside tests.
+fn add_dynamic_keys(
+    scan: &mut Scan,
+    dynamic: DynamicKeys,
+    repository: &Repository,
+    known: &BTreeSet<&str>,
+) -> BTreeSet<String> {
+    let (sites, unknown) = dynamic.into_sites();
+    let mut patterns: BTreeSet<_> = sites
+        .iter()
+        .filter(|site| !is_test(&site.note.path))
+        .map(|site| site.pattern.clone())
+        .collect();
+
+    scan.dynamic = sites.into_iter().map(|site| site.note).collect();
+
+    let absent = absent_keys(scan, known, &patterns);
+    for fragment in fragments::find(&repository.sources, absent.into_iter(), known, &unknown) {
+        patterns.insert(fragment.pattern);
+        scan.dynamic.push(fragment.note);
+    }
+    patterns
+}
+
+/// The known keys that have no reference outside tests, and fit none of the patterns.
+fn absent_keys<'k>(
+    scan: &Scan,
+    known: &BTreeSet<&'k str>,
+    patterns: &BTreeSet<String>,
+) -> Vec<&'k str> {
+    let used: BTreeSet<&str> = scan
+        .references
+        .iter()
+        .filter(|found| !found.test)
+        .map(|found| found.key.as_str())
+        .collect();
+
+    known
+        .iter()
+        .copied()
+        .filter(|key| !used.contains(*key) && !is_built(patterns, key))
+        .collect()
 }
 
 /// Whether code builds keys like this one at run time.

@@ -142,6 +142,74 @@ fn a_dynamic_key_casts_doubt_only_on_keys_that_could_match() {
 }
 
 #[test]
+fn a_fitting_string_in_an_unrecognized_call_casts_doubt() {
+    for file in [
+        ("a.py", "if policy.permits(f'ship-{mode}'):\n    a()\n"),
+        ("a.ts", "const name = 'ship-' + mode;\nask(name);\n"),
+        ("a.js", "console.log(policy.permits(`ship-${mode}`));"),
+        ("a.rb", "policy.permits?(\"ship-#{mode}\")"),
+    ] {
+        let repository = Repository::from_files([file]);
+        let survey = scanned(&repository, &["ship-drone", "gone"]);
+        assert_eq!(survey.uncertain, ["ship-drone"], "{file:?}");
+        assert_eq!(survey.scan.unreferenced, ["gone"], "{file:?}");
+        assert_eq!(survey.dynamic_patterns, ["ship-*"], "{file:?}");
+        assert_eq!(survey.scan.dynamic.len(), 1, "{file:?}");
+
+        let found = featureops_coderefs::leftovers(&repository, &[], "ship-drone", &|_, _| {});
+        assert!(found.doubts.is_empty(), "{file:?}");
+        assert_eq!(found.to_review.len(), 1, "{file:?}");
+    }
+}
+
+#[test]
+fn a_fitting_string_with_another_use_casts_no_doubt() {
+    for file in [
+        ("a.py", "logger.info(f'ship-{mode}')\n"),
+        ("a.py", "row = self.cache.get(f'ship-{number}')\n"),
+        ("a.py", "names = find('ship-*')\n"),
+        ("a.py", "ask(f'{start}one')\n"),
+        ("a.py", "# ask(f'ship-{mode}')\n"),
+        ("a.jsx", "const row = <li key={`ship-${number}`} />;"),
+        ("tests/a.py", "ask(f'ship-{mode}')\n"),
+        (
+            "a.py",
+            "ask(f'ship-{mode}')\nclient.is_enabled('ship-drone')\n",
+        ),
+    ] {
+        let survey = scanned(&Repository::from_files([file]), &["ship-drone"]);
+        assert!(survey.dynamic_patterns.is_empty(), "{file:?}");
+        assert!(survey.scan.dynamic.is_empty(), "{file:?}");
+    }
+}
+
+#[test]
+fn a_fitting_string_does_not_make_its_line_a_broken_read() {
+    let code = "track('old-cart', f'ship-{mode}')\n";
+    let repository = Repository::from_files([("a.py", code)]);
+    let keys = featureops_coderefs::Keys {
+        live: vec!["ship-drone".to_owned()],
+        archived: vec!["old-cart".to_owned()],
+    };
+    let survey = scanned(&repository, &["ship-drone"]);
+    assert_eq!(survey.uncertain, ["ship-drone"]);
+
+    let reads = featureops_coderefs::broken_reads(&repository, &[], &keys, &survey, &|_, _| {});
+    assert!(reads.is_empty(), "{reads:?}");
+}
+
+#[test]
+fn a_scan_names_the_package_of_an_imported_key() {
+    let code = "import { DOCK } from '@acme/web-names';\nif (unleash.isEnabled(DOCK)) a();\n";
+    for other in ["export const DOCK = 'ship-drone';\n", "a();\n"] {
+        let repository = Repository::from_files([("admin/a.ts", code), ("web/flags.ts", other)]);
+        let notes = scanned(&repository, &["ship-drone"]).scan.dynamic;
+        assert_eq!(notes.len(), 1, "{notes:?}");
+        assert!(notes[0].message.contains("@acme/web-names"), "{notes:?}");
+    }
+}
+
+#[test]
 fn reads_hidden_large_and_vendor_sources_and_names_the_rest() {
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, bytes: &[u8]| {
