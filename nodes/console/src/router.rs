@@ -330,9 +330,12 @@ async fn page(
         ui::Page::new(title, content)
     });
 
+    // A failure to read the clock must not hide the page.
+    let clock = cx.read(v1::GetClockRequest {}).await.unwrap_or_default();
+    let notice = notice.map(|notice| notice.0);
     Ok(response::page(
         error.as_ref(),
-        layout::render(cx, &page, notice.map(|notice| notice.0), &warnings, result),
+        layout::render(cx, &page, notice, &warnings, &clock, result),
     ))
 }
 

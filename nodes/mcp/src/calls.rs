@@ -2,6 +2,7 @@
 
 use featureops_proto::internal::{PRODUCTION, names};
 use featureops_text::internal::consequences::unknown_environment;
+use featureops_text::internal::timed;
 use featureops_text::nearest::nearest;
 use prost_reflect::DynamicMessage;
 use rmcp::model::JsonObject;
@@ -66,6 +67,15 @@ fn check_no_dry_run(operations: &[Value]) -> Result<(), String> {
     Ok(())
 }
 
+/// The warning that cluster time is behind. A failure to read the clock must not fail a change.
+async fn about_clock(server: &Node) -> Option<String> {
+    const METHOD: &str = "ClockService/GetClock";
+
+    let reply = rpc::call(server, METHOD, json!({})).await.ok()?;
+    let clock = DynamicMessage::deserialize(rpc::method(METHOD)?.output(), reply).ok()?;
+    timed::clock_warning(&clock.transcode_to().ok()?)
+}
+
 /// Previews typed operations, and stores them if the tool writes.
 async fn change(
     permissions: &Permissions,
@@ -75,10 +85,12 @@ async fn change(
     reason: &str,
 ) -> Result<Value, String> {
     let parent = names::environment(&server.environment);
-    let steps = operations
+    let parsed = operations
         .iter()
-        .map(|operation| catalogue::step(&server.environment, operation).map(|(_, step)| step));
-    let steps = steps.collect::<Result<Vec<_>, _>>()?;
+        .map(|operation| catalogue::step(&server.environment, operation));
+    let parsed = parsed.collect::<Result<Vec<_>, _>>()?;
+    let is_timed = parsed.iter().any(|(step, _)| timed::is_timed(step));
+    let steps: Vec<Value> = parsed.into_iter().map(|(_, step)| step).collect();
     if delivery == Delivery::Apply {
         check_no_dry_run(operations)?;
         alone::check_may_apply(permissions, server, &steps).await?;
@@ -118,6 +130,12 @@ async fn change(
         .map(line)
         .collect();
 
+    let mut notes: Vec<String> =
+        serde_json::from_value(field(&review, "/warnings")).unwrap_or_default();
+    if is_timed {
+        notes.extend(about_clock(server).await);
+    }
+
     let mut done = Value::Null;
     if delivery != Delivery::Preview {
         let request = json!({"parent": parent, "plan": {"steps": steps, "reason": reason}, "request_approval": delivery == Delivery::Queue});
@@ -128,7 +146,7 @@ async fn change(
         "summary": field(&review, "/summary"),
         "diff": field(&review, "/diff"),
         "audiences": audiences,"reach": reach(&review),
-        "notes": field(&review, "/warnings"),
+        "notes": notes,
         "applied": field(&done, "/applied"),
         "pendingChange": field(&done, "/pendingChange"),
     });

@@ -1,5 +1,7 @@
 //! The frame around every page: navigation, environment switcher and heading.
 
+use featureops_proto::v1::ClockStatus;
+use featureops_text::internal::timed::clock_warning;
 use maud::{DOCTYPE, Markup, Render, html};
 
 use super::{hidden, navigation, options};
@@ -67,6 +69,7 @@ pub fn render(
     page: &Page,
     notice: Option<String>,
     warnings: &[String],
+    clock: &ClockStatus,
     result: Markup,
 ) -> Markup {
     let events = (page.live && !cx.posted).then(|| cx.url("events"));
@@ -88,6 +91,7 @@ pub fn render(
                     }
                     button #live .quiet hidden title="Pause or resume live updates" {}
                 }
+                (clock_banner(clock))
                 (crate::consequences::banner(warnings))
                 main #main tabindex="-1" data-events=[events] data-revision=(cx.caller.revision) {
                     (navigation::within_section(cx))
@@ -113,6 +117,16 @@ pub fn render(
             }
         },
     )
+}
+
+fn clock_banner(clock: &ClockStatus) -> Markup {
+    html! {
+        @if let Some(warning) = clock_warning(clock) {
+            section #clock-behind aria-label="Warning about cluster time" {
+                p.banner.warning { (warning) " See " code { "featureops clock status" } "." }
+            }
+        }
+    }
 }
 
 fn switcher(cx: &Context) -> Markup {

@@ -6,12 +6,13 @@ use featureops_language::request::{Direction, Step, Verb};
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{AskPlan, AskResponse, Flag};
 use featureops_text::format::{key_of, plural};
-use featureops_text::internal::review;
+use featureops_text::internal::{review, timed};
 use featureops_text::words;
 use tonic::{Code, Status};
 
 use super::declined::Declined;
 use super::{Turn, advice, apply, clarification, operations, plan, submit};
+use crate::services::clock;
 
 /// One line for each audience, if any of them gets something else. `variant` is what the request gives or takes.
 pub fn audiences(
@@ -209,6 +210,14 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
             return Err(status);
         }
         Err(status) => return Ok(Declined::impossible(&status).response()),
+    }
+
+    // This is no part of the review, which is stored and would outlive the confirmation.
+    if plan.steps.iter().any(timed::is_timed)
+        && let Some(warning) = timed::clock_warning(&clock::current(&caller.host))
+    {
+        response.notes.insert(0, warning);
+        response.hints.push(timed::CLOCK_HINT.to_owned());
     }
 
     Ok(response)

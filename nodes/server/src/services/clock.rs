@@ -30,13 +30,15 @@ fn status(cluster_ms: i64, node_ms: i64) -> Response<ClockStatus> {
     })
 }
 
+/// The times that `GetClock` reports.
+pub(crate) fn current(host: &Host) -> ClockStatus {
+    status(host.replica.read(State::log_time_ms), host.clock.unix_ms()).into_inner()
+}
+
 #[tonic::async_trait]
 impl ClockService for Clocks {
     async fn get_clock(&self, _: Request<GetClockRequest>) -> Reply<ClockStatus> {
-        Ok(status(
-            self.0.replica.read(State::log_time_ms),
-            self.0.clock.unix_ms(),
-        ))
+        Ok(Response::new(current(&self.0)))
     }
 
     async fn confirm_time(&self, request: Request<ConfirmTimeRequest>) -> Reply<ClockStatus> {

@@ -1,11 +1,15 @@
 //! Schedules that a stopped node or a freeze has held up, or that follow a scheduled switch-off.
 
-use featureops_proto::v1;
+use axum::http::Request;
+use featureops_proto::{timestamp, v1};
 use featureops_simulation::story::{DAY, HOUR, MINUTE, Person, Story};
+use serde_json::{Value, json};
 
+use super::matrix::doors::mcp;
 use super::{assert_says, users_with};
 
 const USERS: usize = 20;
+const BEHIND: &str = "more than 7 days behind";
 
 fn create_turned_on(operator: &Person<'_>, flag: &str) {
     operator.run(&format!("flag create {flag}"));
@@ -106,8 +110,79 @@ fn cluster_time_that_is_behind_is_named_where_times_matter() {
             "flag on sale --until +1h",
             "schedule create sale --at +2h --description later",
         ] {
-            assert_says(&operator.attempt(line).stderr, "more than 7 days behind");
+            assert_says(&operator.attempt(line).stderr, BEHIND);
         }
+    });
+}
+
+fn confirm_date(story: &Story, admin: &Person<'_>) {
+    let now = timestamp(story.now_ms()).to_string();
+    admin.run(&format!("clock confirm {}", &now[..10]));
+    story.wait(MINUTE);
+}
+
+#[test]
+fn the_console_and_ask_warn_until_cluster_time_is_confirmed() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create coupons");
+        let console_warns = || {
+            let request = Request::get("/console/flags").body(Vec::new()).unwrap();
+            let page = story.block_on(operator.connection().http(request));
+            assert_eq!(page.status(), 200);
+            page.body().contains(BEHIND)
+        };
+        let ask_warns = |text: &str| {
+            let request = v1::AskRequest {
+                parent: "environments/production".to_owned(),
+                text: text.to_owned(),
+                ..Default::default()
+            };
+            let answer = operator.call(request).unwrap();
+            assert!(answer.plan.is_some(), "{answer:?}");
+            answer.notes.iter().any(|note| note.contains(BEHIND))
+        };
+        let later = "turn on coupons tomorrow at 23:00";
+        assert!(!console_warns());
+        assert!(!ask_warns(later));
+
+        story.restart_after(12 * DAY);
+        story.wait(MINUTE);
+        assert!(console_warns());
+        assert!(ask_warns(later));
+        assert!(!ask_warns("turn on coupons"));
+
+        confirm_date(story, &operator);
+        assert!(!console_warns());
+        assert!(!ask_warns(later));
+    });
+}
+
+#[test]
+fn an_agents_timed_change_warns_until_cluster_time_is_confirmed() {
+    Story::play(1, |story| {
+        story.operator().run("flag create coupons");
+        story.restart_after(12 * DAY);
+        story.wait(MINUTE);
+
+        let admin = story.operator().invite("root", "--role admin");
+        let address = mcp::start_server(story, &admin);
+        let warns = |arguments: &Value| {
+            let result = mcp::call_tool(story, &admin, &address, "propose_change", arguments);
+            assert_ne!(result["isError"], true, "{result}");
+            result.to_string().contains(BEHIND)
+        };
+        let lasting = json!({"operation": "edit_flag", "name": "coupons", "turn_on": {}});
+        let mut ending = lasting.clone();
+        ending["end_time"] = json!(timestamp(story.now_ms() + 3_600_000).to_string());
+        let timed = json!({"operations": [ending]});
+
+        assert!(warns(&timed));
+        assert!(warns(&json!({"text": "turn on coupons tomorrow at 23:00"})));
+        assert!(!warns(&json!({"operations": [lasting]})));
+
+        confirm_date(story, &admin);
+        assert!(!warns(&timed));
     });
 }
 
