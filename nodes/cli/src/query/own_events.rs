@@ -5,6 +5,7 @@ use std::path::Path;
 use featureops_datafile::Table;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
+use featureops_terminal::session::progress;
 use featureops_terminal::table_args::{RowReport, TableArgs, in_file};
 use featureops_tools::facts::events::{EventColumns, GUEST};
 use prost::Message;
@@ -45,6 +46,7 @@ pub fn read(
             ));
         }
 
+        columns.watch_versions(row);
         Ok(columns
             .event(row)
             .and_then(named)
@@ -55,7 +57,14 @@ pub fn read(
     if rows == 0 {
         return Err(invalid("has no rows".to_owned()));
     }
+    warn_of_versions(&columns, &table);
     Ok(batches)
+}
+
+pub fn warn_of_versions(columns: &EventColumns, table: &Table) {
+    for warning in columns.version_warnings(table) {
+        progress(&format!("warning: {warning}"));
+    }
 }
 
 /// A batch that [`read`] encoded.

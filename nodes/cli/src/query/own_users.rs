@@ -12,7 +12,7 @@ use featureops_terminal::table_args::{RowReport, TableArgs, in_file};
 use featureops_tools::facts::events::EventColumns;
 use prost::Message as _;
 
-use super::own_events::{MAX_ROWS, append, require_wellformed};
+use super::own_events::{MAX_ROWS, append, require_wellformed, warn_of_versions};
 
 /// The rows as encoded requests.
 pub fn read(
@@ -51,6 +51,7 @@ pub fn read(
             ));
         }
 
+        columns.watch_versions(row);
         Ok(columns.event(row).and_then(|mut user| {
             user.attributes.retain(|name, _| names.contains(&name));
             let content = hasher.hash_one(user.encode_to_vec());
@@ -79,5 +80,7 @@ pub fn read(
         )));
     }
 
-    require_wellformed(path, report).map(|()| batches)
+    require_wellformed(path, report)?;
+    warn_of_versions(&columns, &table);
+    Ok(batches)
 }

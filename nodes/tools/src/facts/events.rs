@@ -12,6 +12,7 @@ use featureops_text::format::value_of_json;
 
 use super::date_order::DateOrder;
 use super::property::{Property, Type};
+use super::versions::Spellings;
 
 /// A table without users is one of visitors.
 const USER: &[&str] = &[
@@ -85,6 +86,8 @@ pub struct EventColumns {
     rows: u64,
     filled_rows: Vec<u64>,
     has_local_times: bool,
+    /// By column, the numbers that may be versions.
+    spellings: BTreeMap<usize, Spellings>,
 }
 
 impl EventColumns {
@@ -155,7 +158,7 @@ impl EventColumns {
     /// Reads a column under this spelling, whatever its own.
     #[doc(hidden)]
     pub fn spell(&mut self, name: &str) {
-        self.uses.push(Property::new(name, Type::Unknown));
+        self.uses.push(Property::category(name, Type::Unknown));
     }
 
     /// Reads a column as the id that an experiment is randomized by, so that `007` stays apart from `7`.
@@ -172,7 +175,7 @@ impl EventColumns {
             terms
                 .kept_attributes
                 .iter()
-                .map(|name| Property::new(name, Type::Unused)),
+                .map(|name| Property::category(name, Type::Unused)),
         );
         for attribute in &terms.unit_attributes {
             self.read_as_id(attribute);
@@ -314,8 +317,30 @@ impl EventColumns {
             .map(without_fraction)
     }
 
-    /// Counts a row for [`Self::layout`].
+    /// Notes a row for [`Self::version_warnings`].
+    #[doc(hidden)]
+    pub fn watch_versions(&mut self, row: Row<'_>) {
+        for (property, column) in &self.properties {
+            if let Some(number) = property.doubtful_number(row, *column) {
+                let spellings = self.spellings.entry(*column).or_default();
+                spellings.add(number, row.raw(*column).trim());
+            }
+        }
+    }
+
+    /// Names the columns in which values such as 2.1 and 2.10 became one segment.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn version_warnings(&self, table: &Table) -> Vec<String> {
+        self.spellings
+            .iter()
+            .filter_map(|(column, spellings)| spellings.warning(table.columns().get(*column)?))
+            .collect()
+    }
+
+    /// Counts a row for [`Self::layout`] and [`Self::version_warnings`].
     pub(super) fn observe(&mut self, row: Row<'_>) {
+        self.watch_versions(row);
         if self.rows.is_multiple_of(ZONE_SAMPLE) && !self.has_local_times {
             self.has_local_times = self.time_text(row).is_some_and(|text| !has_zone(&text));
         }

@@ -7,7 +7,7 @@ use clap::Args;
 use featureops_api::internal::unary;
 use featureops_datafile::values::{excerpt, is_missing_arm};
 use featureops_datafile::{Table, same_name};
-use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id};
+use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::v1::replacement::Rows;
 use featureops_proto::v1::{self, Experiment, Exposure};
 use featureops_proto::{Collection, timestamp, unix_ms};
@@ -22,6 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::batch::Facts;
 use super::events::{Chosen, EventColumns};
+use super::links::Links;
 use super::loaded_experiment::{FirstRows, Settings};
 use super::period::{PeriodArgs, Times};
 use super::spool::Spool;
@@ -113,27 +114,16 @@ struct Report {
     not_kept: BTreeSet<String>,
     /// Some rows name a visitor and no user.
     has_visitors: bool,
-    /// The rows that name both a user and a visitor.
-    links: u64,
+    links: Links,
+    version_warnings: Vec<String>,
     layout: Option<v1::TableLayout>,
 }
 
 impl Report {
-    /// Counts a row that is sent.
-    fn add_link(&mut self, event: &v1::Outcome) {
-        let visitor = Id::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE));
-        self.links += u64::from(visitor.is_some_and(|id| id.as_str() != event.unit.as_str()));
-    }
-
-    /// The links of a replacing load go with its rows. Those of another load stay.
-    fn links_warning(&self, times: &Times) -> Option<String> {
-        (self.links > 0 && times.period.is_none()).then(|| {
-            format!(
-                "without --replace, a row with both a user and a visitor is also a sign-in, which counts in other experiments \
-                 and which no later load takes back ({} here); to keep such rows correctable, load with --replace --from TIME --until TIME",
-                plural(self.links, "row")
-            )
-        })
+    /// Records how the table's columns were read.
+    fn add_columns(&mut self, columns: &EventColumns, table: &Table) {
+        self.layout = columns.layout(table);
+        self.version_warnings = columns.version_warnings(table);
     }
 
     fn add_user(&mut self, user: &str) {
@@ -252,7 +242,7 @@ fn read(
         event
             .attributes
             .retain(|name, value| value.kind.is_some() && kept.contains(name.as_str()));
-        report.add_link(&event);
+        report.links.add(&event);
         let v1::Outcome {
             unit,
             event_time,
@@ -279,7 +269,7 @@ fn read(
     rows.check(&args.file, args.skip_malformed)?;
     report.rows = rows.rows;
     report.malformed = rows.malformed;
-    report.layout = columns.layout(&table);
+    report.add_columns(&columns, &table);
     check_dimensions(args, &table)?;
     if args.named.is_some() && report.rows > 0 && places.1.is_none() {
         return Err(invalid(format!(
@@ -416,6 +406,7 @@ fn warnings(report: &Report, times: &Times) -> Vec<String> {
     skipped
         .map(|(rows, which)| format!("skipped {} {which}", plural(rows, "row")))
         .chain(times.warnings())
+        .chain(report.version_warnings.iter().cloned())
         .collect()
 }
 
@@ -555,7 +546,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         update(session, &args, &experiment.name, false).await?;
     }
 
-    let links_warning = report.links_warning(&times);
+    let links_warning = report.links.warning(&times);
     if known.is_none() && args.dry_run {
         times.period = None;
     }

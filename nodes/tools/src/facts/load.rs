@@ -32,6 +32,7 @@ use featureops_text::nearest::nearest;
 use self::new_rows::{add_new, check_overlap};
 use super::batch::Facts;
 use super::events::{Chosen, EventColumns, GUEST};
+use super::links::Links;
 use super::period::{EARLY_MS, PeriodArgs, Times};
 use super::repeats::{Ids, Repeats};
 use super::replace::{self, Sent};
@@ -145,6 +146,8 @@ struct Report {
     /// By id, the fingerprint that an earlier release gave to the same row, where it differs.
     earlier_contents: HashMap<u64, u32>,
     in_file: Repeats,
+    links: Links,
+    version_warnings: Vec<String>,
     value: f64,
     sent: Sent,
     refused: u64,
@@ -302,7 +305,9 @@ impl Report {
             times
                 .warnings()
                 .into_iter()
-                .chain(self.sent.removal_warning()),
+                .chain(self.sent.removal_warning())
+                .chain(self.links.warning(times))
+                .chain(self.version_warnings.iter().cloned()),
         );
 
         warnings.extend((self.changed > 0).then(|| {
@@ -450,6 +455,7 @@ fn read(
             Ok(Some((event, ms))) => {
                 times.add(ms);
                 columns.observe(row);
+                report.links.add(&event);
                 if !(args.period.replace && event.id.is_empty()) {
                     ids.add(&event, row.line());
                 }
@@ -489,6 +495,7 @@ fn read(
     }
 
     report.layout = columns.layout(&table);
+    report.version_warnings = columns.version_warnings(&table);
     report.find_lacking_columns(terms);
     check_has_numbers(args, terms, &report, &table)?;
 

@@ -15,6 +15,7 @@ pub mod events;
 #[doc(hidden)]
 pub mod exposure_load;
 mod layout;
+mod links;
 pub mod load;
 mod loaded_experiment;
 mod period;
@@ -24,6 +25,7 @@ mod replace;
 mod rows;
 pub mod sender;
 mod spool;
+mod versions;
 
 use std::path::PathBuf;
 

@@ -6,6 +6,8 @@ use featureops_proto::v1;
 use prost_types::value::Kind;
 use serde_json::Value as Json;
 
+use super::versions::{is_dotted, names_a_version};
+
 /// Where a column has several uses, the last of these decides.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Type {
@@ -31,6 +33,8 @@ pub(super) struct Property {
     kind: Type,
     /// Texts that a filter compares it with, although they usually stand for a missing value.
     literals: Vec<String>,
+    /// Its values may tell segments apart, as versions do.
+    is_category: bool,
 }
 
 impl Property {
@@ -39,6 +43,15 @@ impl Property {
             name: name.to_owned(),
             kind,
             literals: Vec::new(),
+            is_category: false,
+        }
+    }
+
+    /// An attribute that results may be broken down by.
+    pub fn category(name: &str, kind: Type) -> Self {
+        Self {
+            is_category: true,
+            ..Self::new(name, kind)
         }
     }
 
@@ -66,6 +79,9 @@ impl Property {
             name: condition.attribute.clone(),
             kind,
             literals: literals.collect(),
+            // In a filter, a version of two parts looks like a fraction.
+            is_category: values()
+                .any(|value| matches!(value, Kind::NumberValue(number) if number.fract() != 0.0)),
         }
     }
 
@@ -95,6 +111,7 @@ impl Property {
 
         Self {
             literals,
+            is_category: uses.iter().filter(is_meant).any(|used| used.is_category),
             ..best
                 .cloned()
                 .unwrap_or_else(|| Self::new(name, Type::Unused))
@@ -149,23 +166,24 @@ impl Property {
             _ if !row.is_untyped(column) => row.json(column),
             Type::Text => raw.into(),
             // As a number, the version 1.10 would be 1.1.
-            _ if raw.contains('.') && names_a_version(&self.name) => raw.into(),
+            _ if is_dotted(raw) && names_a_version(&self.name) => raw.into(),
             _ => guess(),
         }))
     }
-}
 
-/// Whether the name is one like `version`, `APP_VER` or `osVersion`, but not `conversion`.
-fn names_a_version(name: &str) -> bool {
-    let last_word = name
-        .rsplit(|letter: char| !letter.is_alphanumeric())
-        .next()
-        .unwrap_or_default();
+    /// The number that [`Self::read`] makes of a cell that may be a version instead.
+    pub fn doubtful_number(&self, row: Row<'_>, column: usize) -> Option<f64> {
+        let is_doubtful = self.is_category
+            && matches!(self.kind, Type::Unused | Type::Unknown | Type::Optional)
+            && row.is_untyped(column)
+            && is_dotted(row.raw(column))
+            && !names_a_version(&self.name);
+        if !is_doubtful {
+            return None;
+        }
 
-    name.ends_with("Version")
-        || ["version", "ver", "appversion", "release", "build"]
-            .iter()
-            .any(|word| last_word.eq_ignore_ascii_case(word))
+        row.number(column).ok().flatten()
+    }
 }
 
 #[cfg(test)]
@@ -177,7 +195,7 @@ mod tests {
 
     #[test]
     fn a_version_stays_text_and_an_amount_is_a_number() {
-        let text = "APP_VERSION,osVersion,release,conversion,price\n2.10,17.0,1.9,2.10,2.10\n";
+        let text = "APP_VERSION,osVersion,release,versionName,conversion,price\n2.10,17.0,1.9,3.20,2.10,2.10\n";
         let mut table = Table::from_bytes(text, &Options::default()).unwrap();
         let row = table.next_row().unwrap().unwrap();
         let names = row.table().columns();
@@ -187,6 +205,6 @@ mod tests {
         };
 
         let cells: Json = names.iter().enumerate().map(read).collect();
-        assert_eq!(cells, json!(["2.10", "17.0", "1.9", 2.1, 2.1]));
+        assert_eq!(cells, json!(["2.10", "17.0", "1.9", "3.20", 2.1, 2.1]));
     }
 }

@@ -445,3 +445,23 @@ fn a_load_says_when_its_links_are_sign_ins() {
         assert!(!replaced.contains("no later load"), "{replaced}");
     });
 }
+
+#[test]
+fn a_load_of_events_says_when_its_links_are_sign_ins() {
+    play(|story| {
+        let time = timestamp(story.now_ms() - 30_000);
+        let table = format!(
+            "id,anonymous_id,user_id,time\n1,laptop,ada,{time}\n2,phone,,{time}\n3,,bob,{time}\n"
+        );
+        let file = story.file("orders.csv", table);
+        let warnings = |options: &str| {
+            let load = format!("event load {file} --event order {options}");
+            story.operator().json(&load)["warnings"].to_string()
+        };
+        assert_says(&warnings(""), "no later load takes back (1 row here)");
+
+        let start = timestamp(story.now_ms() / 1_000 * 1_000 - 60_000);
+        let replaced = warnings(&format!("--replace --from {start} --until now"));
+        assert!(!replaced.contains("no later load"), "{replaced}");
+    });
+}
