@@ -164,6 +164,10 @@ fn cell_value(row: &Row<'_>, column: usize) -> Json {
         return row.json(column);
     }
 
+    if crate::facts::versions::is_lost_as_number(*row, column) {
+        return cell.into();
+    }
+
     // Attributes have no declared type, so versions, IP addresses and phone numbers must stay text.
     let formatted = cell.contains([',', '\u{a0}', '\u{202f}']) || cell.matches('.').count() == 1;
     if delimiter != Some(b',')
@@ -352,6 +356,13 @@ mod tests {
         let first = "{\"flag\": \"f\", \"value\": 1}\n".repeat(20_000);
         let cases = of_csv(&(first + r#"{"flag": "f", "value": 1, "zip": "12345"}"#)).unwrap();
         assert_eq!(cases[20_000].context.fields["zip"], Value::from("12345"));
+    }
+
+    #[test]
+    fn a_version_keeps_its_last_zero() {
+        let cases = of_csv("flag,variant,app_version,price\nf,on,2.10,2.10\n").unwrap();
+        assert_eq!(cases[0].context.fields["app_version"], Value::from("2.10"));
+        assert_eq!(cases[0].context.fields["price"], Value::from(2.1_f64));
     }
 
     #[test]

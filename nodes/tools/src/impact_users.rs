@@ -90,6 +90,9 @@ fn infer_type(row: Row<'_>, column: usize) -> Result<Value, String> {
     if text.is_empty() {
         return Ok(Value::Null);
     }
+    if crate::facts::versions::is_lost_as_number(row, column) {
+        return Ok(Value::from(text));
+    }
     let digits = text.replacen('.', "", 1).replacen(',', "", 1);
     if digits.len() < text.len() && digits.parse::<i128>().is_ok() {
         return Ok(row.number(column)?.map_or(Value::Null, Value::from));
@@ -122,6 +125,13 @@ mod tests {
             parse("id;spend;country;zip;version\na;2,50;NO;007;1.2.3\n").unwrap(),
             parse(json).unwrap()
         );
+    }
+
+    #[test]
+    fn a_version_keeps_its_last_zero() {
+        let json = r#"{"id": "a", "appVersion": "2.10", "price": 2.1}"#;
+        let csv = "id,appVersion,price\na,2.10,2.10\n";
+        assert_eq!(parse(csv).unwrap(), parse(json).unwrap());
     }
 
     #[test]

@@ -25,7 +25,7 @@ mod replace;
 mod rows;
 pub mod sender;
 mod spool;
-mod versions;
+pub(crate) mod versions;
 
 use std::path::PathBuf;
 

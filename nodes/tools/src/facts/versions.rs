@@ -2,6 +2,8 @@
 
 use std::collections::HashMap;
 
+use featureops_datafile::Row;
+
 /// A column with more values than this holds amounts.
 const MAX_VALUES: usize = 4_096;
 
@@ -14,6 +16,14 @@ pub(super) fn names_a_version(name: &str) -> bool {
         || words(name)
             .last()
             .is_some_and(|word| is_among(word, &["release", "build"]))
+}
+
+/// Whether a cell holds a version that would be another version as a number, as 2.10 would be 2.1.
+pub(crate) fn is_lost_as_number(row: Row<'_>, column: usize) -> bool {
+    let cell = row.raw(column).trim();
+    let loses_a_zero = cell.ends_with('0') && !cell.ends_with(".0");
+    let name = row.table().columns().get(column);
+    is_dotted(cell) && loses_a_zero && name.is_some_and(|name| names_a_version(name))
 }
 
 /// `SDKVersion_name` has `SDK`, `Version` and `name`.
