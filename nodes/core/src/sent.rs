@@ -177,7 +177,7 @@ meant! {
     SetEnvironmentRequest { etag; environment: definition::environment }
     ImportFlagsRequest {}
     PromoteFlagsRequest {}
-    CreateScheduleRequest { ; schedule: scheduled }
+    CreateScheduleRequest { ; schedule: schedule_definition }
     CancelScheduleRequest { etag }
     TrainModelRequest {}
     TrainUpliftRequest {}
