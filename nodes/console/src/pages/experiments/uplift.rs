@@ -248,6 +248,7 @@ fn report(
                 (fact("Average effect", text::estimate(bounds(report.average_effect), format)))
                 (fact("Gain from targeting", text::estimate(bounds(report.targeting_gain), format)))
             }
+            p.muted { "Each row is a fifth of the users, starting with those whom the model expects to gain most." }
             (groups("By predicted effect", &report.quintiles, format))
             details.more.method {
                 summary { "Show the model's score" }
