@@ -167,7 +167,7 @@ pub fn is_same(a: &GuardReading, b: &GuardReading) -> bool {
         && a.rule.as_ref().map(measure) == b.rule.as_ref().map(measure)
 }
 
-/// The readings without those about all requests that a single route's reading repeats.
+/// The readings without repeats. A reading about all requests is a repeat if a single route's reading has the same events.
 pub fn distinct(readings: &[GuardReading]) -> impl Iterator<Item = &GuardReading> {
     let is_route = |reading: &GuardReading| {
         reading
@@ -175,12 +175,20 @@ pub fn distinct(readings: &[GuardReading]) -> impl Iterator<Item = &GuardReading
             .as_ref()
             .is_some_and(|rule| !rule.route.is_empty())
     };
-    readings.iter().filter(move |reading| {
-        is_route(reading)
-            || !readings
+    let is_told_by_a_route = move |reading: &GuardReading| {
+        !is_route(reading)
+            && readings
                 .iter()
                 .any(|other| is_route(other) && is_same(reading, other))
-    })
+    };
+
+    readings
+        .iter()
+        .enumerate()
+        .filter_map(move |(at, reading)| {
+            let is_repeat = readings.iter().take(at).any(|earlier| earlier == reading);
+            (!is_repeat && !is_told_by_a_route(reading)).then_some(reading)
+        })
 }
 
 /// What a test left out. `None` if nothing.
@@ -396,5 +404,27 @@ pub fn unproven(check: &GateCheck) -> String {
         (None, _) => {
             format!("the {events:.0} events of variant '{variant}' are too few to exclude {limit}")
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_failure_has_one_reading_and_other_routes_keep_theirs() {
+        let reading = |route: &str| GuardReading {
+            rule: Some(GuardRule {
+                route: route.to_owned(),
+                ..GuardRule::default()
+            }),
+            events: 50.0,
+            value: 0.36,
+            ..GuardReading::default()
+        };
+
+        let readings = ["", "POST /pay", "POST /pay", "GET /cart"].map(reading);
+        let kept: Vec<GuardReading> = distinct(&readings).cloned().collect();
+        assert_eq!(kept, ["POST /pay", "GET /cart"].map(reading));
     }
 }
