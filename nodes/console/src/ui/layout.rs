@@ -123,7 +123,7 @@ fn clock_banner(clock: &ClockStatus) -> Markup {
     html! {
         @if let Some(warning) = clock_warning(clock) {
             section #clock-behind aria-label="Warning about cluster time" {
-                p.banner.warning { (warning) " See " code { "featureops clock status" } "." }
+                p.banner.warning { (warning) }
             }
         }
     }

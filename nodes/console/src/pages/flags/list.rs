@@ -337,7 +337,7 @@ fn usage(cx: &Context, summary: &Summary) -> Markup {
             // Clients that read all flags at once may use it.
             Some(usage) if usage.hidden_clients => span.muted { "None counted" },
             Some(usage) if usage.last_use_time.is_some() => span.muted {
-                "Last " (cx.time(usage.last_use_time))
+                "Last read " (cx.time(usage.last_use_time))
             },
             Some(_) => span.muted { "None" },
         }
