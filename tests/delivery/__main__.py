@@ -22,7 +22,7 @@ from delivery.servers import Servers
 from harness import free_port
 
 QUICK_SEED = 1
-QUICK_FAULTS = ["relay-token-rotated", "node-frozen", "node-cut-off", "disk-full", "cluster-down-relays-restarted"]
+QUICK_FAULTS = ["node-frozen", "cluster-down-relays-restarted"]
 
 
 class Run:

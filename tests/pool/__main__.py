@@ -17,6 +17,23 @@ WORKERS_PER_CORE = 2
 MAX_DEFAULT_WORKERS = 16
 
 
+def run(batch: list[str], max_workers: int, report: Report) -> int:
+    """Runs the jobs side by side, and returns pytest's exit code."""
+    workers = min(max_workers, len(batch))
+    os.environ["POOL_JOBS"] = " ".join(longest_first(batch, workers))
+    scheduling = [f"--numprocesses={workers}", "--maxschedchunk=1", "--max-worker-restart=0"]
+    output = [
+        "--quiet",
+        "-rN",
+        "-o",
+        "console_output_style=classic",
+        "-p",
+        "no:cacheprovider",
+        "--import-mode=importlib",
+    ]
+    return pytest.main([str(Path(__file__).with_name("worker.py")), *scheduling, *output], plugins=[report])
+
+
 def main() -> int:
     parser = argparse.ArgumentParser(prog=".ci/run", description=__doc__)
     parser.add_argument("names", nargs="*", metavar="NAME", help="an area, or AREA/TEST; all areas by default")
@@ -32,24 +49,13 @@ def main() -> int:
     except jobs.SelectionError as error:
         parser.error(str(error))
     selected = list(dict.fromkeys(job for selection in selections for job in selection))
-    workers = min(options.workers or min(WORKERS_PER_CORE * cores, MAX_DEFAULT_WORKERS), len(selected))
+    workers = options.workers or min(WORKERS_PER_CORE * cores, MAX_DEFAULT_WORKERS)
 
-    os.environ["POOL_JOBS"] = " ".join(longest_first(selected, workers))
     report = Report()
-    scheduling = [f"--numprocesses={workers}", "--maxschedchunk=1", "--max-worker-restart=0"]
-    output = [
-        "--quiet",
-        "-rN",
-        "-o",
-        "console_output_style=classic",
-        "-p",
-        "no:cacheprovider",
-        "--import-mode=importlib",
-    ]
-    exit_code = pytest.main([str(Path(__file__).with_name("worker.py")), *scheduling, *output], plugins=[report])
+    exit_codes = [run(batch, workers, report) for batch in jobs.batches(selected)]
     if options.record:
         report.record()
-    return exit_code
+    return max(exit_codes)
 
 
 if __name__ == "__main__":

@@ -18,6 +18,8 @@ class Area:
     imports: Sequence[str] = ()
     """The folders of product code on PYTHONPATH, after `tests`."""
     venv: str = "target/clients/venv"
+    runs_alone: bool = False
+    """Its jobs run before all others, because they keep the cores busy and check deadlines."""
 
 
 def modules(folder: str, pattern: str = "test_*.py") -> list[str]:
@@ -83,7 +85,7 @@ AREAS = {
     "clients": Area(scripts={"examples": 'python3 tests/clients examples --no-rust --binary "$FEATUREOPS_BIN"'}),
     "connectors": Area(tests=["test_single_node", "test_keys_and_floats", "test_one_event"]),
     "console": Area(scripts={name: f"{NODE_TEST} target/console/out/{name}.test.js" for name in CONSOLE_TESTS}),
-    "delivery": Area(scripts={"trips": ".ci/checks/delivery"}),
+    "delivery": Area(scripts={"trips": ".ci/checks/delivery"}, runs_alone=True),
     "demo": Area(scripts={"texts": program("demo.texts")}),
     "deploy": Area(
         tests=[name for name in modules("tests/deploy") if name not in ("test_kubernetes", "test_rendered")],

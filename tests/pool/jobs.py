@@ -69,6 +69,13 @@ def children_seconds() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
+def batches(selected: list[str]) -> list[list[str]]:
+    """Each job that must run alone, and then all others together."""
+    alone = [job for job in selected if AREAS[job.partition("/")[0]].runs_alone]
+    together = [job for job in selected if job not in alone]
+    return [batch for batch in (*([job] for job in alone), together) if batch]
+
+
 def run(job: str) -> Outcome:
     area_name, _, part = job.partition("/")
     area = AREAS[area_name]

@@ -51,6 +51,11 @@ class Pool(unittest.TestCase):
         for name in ("nowhere", "area/absent", "area/broken", "area/empty", "area/sample.Alone.test_absent"):
             self.assertRaises(jobs.SelectionError, jobs.select, name)
 
+    def test_a_job_that_runs_alone_shares_no_batch(self):
+        selected = ["area/one", "delivery/trips", "area/two"]
+        self.assertEqual(jobs.batches(selected), [["delivery/trips"], ["area/one", "area/two"]])
+        self.assertEqual(jobs.batches(["delivery/trips"]), [["delivery/trips"]])
+
     def test_ordering_keeps_every_job(self):
         for count in range(14):
             names = [*(f"area/{number}" for number in range(count)), "rust/workspace"]

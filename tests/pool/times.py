@@ -43,12 +43,15 @@ class Report:
     def __init__(self) -> None:
         self.jobs: dict[str, Time] = {}
         self.panics: list[str] = []
+        self.failed_jobs: list[str] = []
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         facts = {name: str(value) for name, value in report.user_properties}
         if report.when != "call" or not facts:
             return
         time = self.jobs[facts["job"]] = Time(report.duration, float(facts["processor_seconds"]))
+        if report.failed:
+            self.failed_jobs.append(facts["job"])
         self.panics.extend(PANIC.findall(report.longreprtext))
         print(f"{report.outcome} {time}  {facts['job']}\n{facts['skipped']}".rstrip(), flush=True)
 
@@ -72,6 +75,8 @@ class Report:
         # They come last, because a viewer that shortens a long log keeps its end.
         for panic in self.panics:
             terminalreporter.line(panic)
+        for job in self.failed_jobs:
+            terminalreporter.line(f"failed: {job}")
 
     def record(self) -> None:
         RECORDED.write_text("".join(f"{job}\n" for job in slowest(self.jobs)[:RECORDED_JOBS]))
