@@ -1,4 +1,5 @@
-//! Finds the commit for `--version`. Only this small package depends on it, so a new commit rebuilds little.
+//! Finds the commit for `--version`, and chooses how the binary is linked.
+//! Only this small package depends on it, so a new commit rebuilds little.
 //!
 //! Neither variable starts with `FEATUREOPS_`: both can reach a running node, which rejects unknown ones.
 
@@ -54,7 +55,17 @@ fn from_git() -> Option<String> {
     abbreviated(&git(&["rev-parse", "HEAD"])?)
 }
 
+/// An unoptimized binary has 750,000 addresses to adjust at each start, unless it is linked for a fixed address.
+/// The tests start it many thousand times. A release build stays position-independent.
+fn link_debug_build_for_a_fixed_address() {
+    let is = |name: &str, value: &str| std::env::var(name).is_ok_and(|given| given == value);
+    if is("PROFILE", "debug") && is("TARGET", "x86_64-unknown-linux-gnu") {
+        println!("cargo::rustc-link-arg-bins=-no-pie");
+    }
+}
+
 fn main() {
+    link_debug_build_for_a_fixed_address();
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed={OVERRIDE}");
     let commit = from_override().or_else(from_package).or_else(from_git);
