@@ -3,7 +3,8 @@
 use featureops_simulation::programme::{Size, run};
 
 #[test]
-fn a_programme_scores_well_and_the_same_with_one_or_two_jobs() {
+#[ignore = "run by .ci/long"]
+fn a_programme_scores_well() {
     let size = Size {
         days: 45,
         places: 3,
@@ -12,14 +13,6 @@ fn a_programme_scores_well_and_the_same_with_one_or_two_jobs() {
 
     let one = run(11, 2, size, 2).unwrap();
     println!("{}", one.table());
-    let repeated = Size {
-        days: featureops_testkit::count(3, 45),
-        ..size
-    };
-
-    let serial = run(11, 2, repeated, 1).unwrap();
-    assert_eq!(serial, run(11, 2, repeated, 2).unwrap());
-    assert_ne!(serial, run(12, 2, repeated, 2).unwrap());
     let all = one.all();
     assert!(
         all.experiments >= 18 && all.reallocations > 50,
@@ -37,6 +30,19 @@ fn a_programme_scores_well_and_the_same_with_one_or_two_jobs() {
     );
 
     assert!(all.missed <= 2, "{}", one.table());
+}
+
+#[test]
+fn a_programme_is_the_same_with_one_or_two_jobs() {
+    let size = Size {
+        days: featureops_testkit::count(3, 45),
+        places: 3,
+        length: 14,
+    };
+
+    let serial = run(11, 2, size, 1).unwrap();
+    assert_eq!(serial, run(11, 2, size, 2).unwrap());
+    assert_ne!(serial, run(12, 2, size, 2).unwrap());
 }
 
 #[test]

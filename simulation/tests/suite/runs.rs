@@ -37,7 +37,9 @@ fn a_seed_determines_the_run_and_seeds_differ() {
         );
         text
     };
-    meta("1", "3");
+    if featureops_testkit::long() {
+        meta("1", "3");
+    }
     assert_ne!(digest(&meta("1", "1")), digest(&meta("2", "1")));
 }
 

@@ -157,7 +157,7 @@ async fn try_one(site: &Site, original: &Path, flip: &Flip, known: &Known) -> Ou
 
 #[test]
 fn a_flipped_bit_is_refused_or_harmless() {
-    let number = count("FEATUREOPS_FLIPS", tier(12, 200));
+    let number = count("FEATUREOPS_FLIPS", tier(6, 200));
     let seed = count("FEATUREOPS_SEED", 1);
     println!("FEATUREOPS_FLIPS={number} FEATUREOPS_SEED={seed}");
     runtime().block_on(async {

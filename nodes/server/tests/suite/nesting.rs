@@ -28,6 +28,8 @@ use crate::raw::{Peer, rest};
 
 /// The deepest message that prost decodes.
 const LIMIT: usize = 100;
+/// A dry run copies the whole state, so one node for all fields would take several times as long.
+const FIELDS_PER_NODE: usize = 8;
 
 struct Rng(u64);
 
@@ -393,10 +395,8 @@ async fn no_depth_in_any_write_stops_the_node() {
     let seed = std::env::var("FEATUREOPS_SEED").map_or(1, |seed| seed.parse().unwrap());
     println!("replay with: FEATUREOPS_SEED={seed} cargo test --workspace nesting::");
     let rng = &mut Rng(seed);
-    let fixture = Fixture::start().await;
-    fixture.run_experiment().await;
-    let mut client = Client::connect(&fixture).await;
-    let writes = client.methods.iter().filter(|method| is_write(method));
+    let methods = Client::connect(&Fixture::start().await).await.methods;
+    let writes = methods.iter().filter(|method| is_write(method));
     let fields: Vec<_> = writes
         .flat_map(|method| {
             paths(&method.input(), &[])
@@ -405,6 +405,33 @@ async fn no_depth_in_any_write_stops_the_node() {
         })
         .collect();
 
+    let mut refused_as_too_deep = Vec::new();
+    for some_fields in fields.chunks(FIELDS_PER_NODE) {
+        refused_as_too_deep.extend(send_every_depth(some_fields, rng).await);
+    }
+
+    for field in [
+        "CreateSchedule schedule.change.flag.metadata",
+        "CreateCampaign campaign.brief.current",
+        "ImportMemory entries.effects.value",
+    ] {
+        assert!(
+            refused_as_too_deep
+                .iter()
+                .any(|refused_field| refused_field == field),
+            "{field}: {refused_as_too_deep:#?}"
+        );
+    }
+}
+
+/// Sends each field to a new node at every depth, and returns the fields whose values were too deep to be stored.
+async fn send_every_depth(
+    fields: &[(MethodDescriptor, Vec<FieldDescriptor>)],
+    rng: &mut Rng,
+) -> Vec<String> {
+    let fixture = Fixture::start().await;
+    fixture.run_experiment().await;
+    let mut client = Client::connect(&fixture).await;
     let mut refused_as_too_deep = Vec::new();
 
     for (number, (method, path)) in fields.iter().enumerate() {
@@ -505,19 +532,6 @@ async fn no_depth_in_any_write_stops_the_node() {
             .await;
     }
 
-    for field in [
-        "CreateSchedule schedule.change.flag.metadata",
-        "CreateCampaign campaign.brief.current",
-        "ImportMemory entries.effects.value",
-    ] {
-        assert!(
-            refused_as_too_deep
-                .iter()
-                .any(|refused_field| refused_field == field),
-            "{field}: {refused_as_too_deep:#?}"
-        );
-    }
-
     let state = fixture.node.host().replica.copy();
     assert_eq!(
         <State as Fold>::decode(&Fold::encode(&state))
@@ -528,6 +542,7 @@ async fn no_depth_in_any_write_stops_the_node() {
 
     drop(client);
     assert_survives_backup_and_restart(fixture, "environments/e0/flags/depth-0").await;
+    refused_as_too_deep
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

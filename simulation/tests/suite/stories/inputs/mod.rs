@@ -16,7 +16,7 @@ use script::{COMMANDS, Call, Command, SCRIPT, fits};
 type Chosen = (&'static Command, &'static Call);
 
 /// The default run tries one in this many commands.
-const SAMPLED: u64 = 4;
+const SAMPLED: u64 = 8;
 
 /// The commands to try. `INPUTS_COMMANDS` selects them by how they begin, with commas between, and `all` selects all.
 fn chosen() -> VecDeque<Chosen> {

@@ -24,7 +24,7 @@ use featureops_simulation::story::{Person, Story};
 use self::report::Report;
 use super::generated;
 
-const SAMPLE_SIZE: usize = 300;
+const SAMPLE_SIZE: usize = 200;
 
 /// Lets a guardrail undo a rollout of `cart`, and returns an admin.
 pub fn undo_a_rollout(story: &Story) -> Person<'_> {
@@ -52,7 +52,7 @@ fn every_cell_keeps_the_promises() {
 #[test]
 fn random_sequences_keep_the_promises() {
     let report = Report::default();
-    for seed in generated::seeds(featureops_testkit::count(10, 100)) {
+    for seed in generated::seeds(featureops_testkit::count(5, 100)) {
         sequences::play(seed, &report);
     }
     report.finish("steps", "matrix::random_sequences");

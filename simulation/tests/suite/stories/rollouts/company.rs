@@ -398,6 +398,7 @@ fn late_failures_are_caught_and_a_harmless_rollout_completes() {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn a_tenth_of_the_memory_gives_the_same_decisions_from_a_sample() {
     Story::play(1, |story| {
         let size = with_a_tenth_of_the_memory(size());
