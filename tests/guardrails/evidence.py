@@ -240,12 +240,16 @@ def missing_data(cluster: Cluster, stack: ExitStack) -> None:
     wait_for("the release", lambda: "ramp" in flag.rule() and flag.status()["state"] == "watching", step)
     assert "over_limit" in flag.client.run("guardrail list")
 
+    # Without data the ramp is soon held again, so the node is killed right after data has arrived.
+    step()
+    wait_for("the ramp to run", lambda: "ramp" in flag.rule(), step)
     end = flag.rule()["ramp"]["endTime"]
     cluster.nodes[1].kill()
     time.sleep(11)
     cluster.nodes[1].start(wait=False)
     cluster.run("flag list", attempts=60)
-    wait_for("the ramp to be postponed", lambda: flag.rule().get("ramp", {}).get("endTime", end) > end)
+    wait_for("the ramp to be postponed", lambda: "no guardrail watched it" in flag.client.run("audit list -o json"))
+    wait_for("the ramp to go on", lambda: flag.rule().get("ramp", {}).get("endTime", end) > end, step)
 
 
 def fast_ramp(cluster: Cluster, _: ExitStack) -> None:
