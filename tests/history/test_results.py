@@ -22,7 +22,7 @@ from history.calls import (
 from history.generated import HOUR, Experiment, Json
 from history.surfaces import assert_all_agree, assert_prints, assert_same, cell, eventually, page, receive_webhooks
 
-SEEDS = range(*map(int, os.environ.get("RESULT_SEEDS", "0..2").split("..")))
+SEEDS = range(*map(int, os.environ.get("RESULT_SEEDS", "0..4").split("..")))
 # A user's key, variant and time of enrollment.
 User = tuple[str, str, float]
 

@@ -46,9 +46,11 @@ def main() -> int:
     try:
         with ThreadPoolExecutor(cores) as threads:
             selections = list(threads.map(jobs.select, options.names or AREAS))
+        selected = list(dict.fromkeys(job for selection in selections for job in selection))
+        if not options.names:
+            selected = jobs.without_long(selected)
     except jobs.SelectionError as error:
         parser.error(str(error))
-    selected = list(dict.fromkeys(job for selection in selections for job in selection))
     workers = options.workers or min(WORKERS_PER_CORE * cores, MAX_DEFAULT_WORKERS)
 
     report = Report()

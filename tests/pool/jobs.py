@@ -69,6 +69,14 @@ def children_seconds() -> float:
     return usage.ru_utime + usage.ru_stime
 
 
+def without_long(selected: list[str]) -> list[str]:
+    """Leaves out the jobs that `.ci/long jobs` runs. Every job on that list must be among the selected ones."""
+    long_jobs = (ROOT / "tests/pool/long.txt").read_text().split()
+    if unknown := [job for job in long_jobs if job not in selected]:
+        raise SelectionError(f"tests/pool/long.txt names jobs that do not exist: {' '.join(unknown)}")
+    return [job for job in selected if job not in long_jobs]
+
+
 def batches(selected: list[str]) -> list[list[str]]:
     """Each job that must run alone, and then all others together."""
     alone = [job for job in selected if AREAS[job.partition("/")[0]].runs_alone]

@@ -56,6 +56,11 @@ class Pool(unittest.TestCase):
         self.assertEqual(jobs.batches(selected), [["delivery/trips"], ["area/one", "area/two"]])
         self.assertEqual(jobs.batches(["delivery/trips"]), [["delivery/trips"]])
 
+    def test_a_whole_run_leaves_out_only_the_long_jobs(self):
+        long_jobs = Path(jobs.__file__).with_name("long.txt").read_text().split()
+        self.assertEqual(jobs.without_long(["area/one", *long_jobs]), ["area/one"])
+        self.assertRaises(jobs.SelectionError, jobs.without_long, long_jobs[1:])
+
     def test_ordering_keeps_every_job(self):
         for count in range(14):
             names = [*(f"area/{number}" for number in range(count)), "rust/workspace"]

@@ -243,6 +243,7 @@ fn has_ended(shop: &Shop<'_>, progress: &Mutex<Progress>) -> bool {
 }
 
 #[test]
+#[ignore = "run by .ci/long"]
 fn harmful_rollouts_do_not_complete_and_harmless_ones_do() {
     let first = std::env::var("FEATUREOPS_SEED").map_or(1, |seed| seed.parse::<u64>().unwrap());
     for seed in first..first + featureops_testkit::count(1, 6) {
