@@ -24,7 +24,8 @@ const fn words_for(subject: Subject) -> &'static [&'static str] {
         Subject::Experiment => &["experiment", "cart-test"],
         Subject::Campaign => &["campaign"],
         Subject::Guardrail => &["guardrail"],
-        Subject::Schedule => &["schedule", "launch", "will fail"],
+        // Moving an end cancels its schedule, and creates another.
+        Subject::Schedule => &["schedule", "launch", "will fail", "move the end"],
         Subject::Request => &["request", "refresh"],
     }
 }
