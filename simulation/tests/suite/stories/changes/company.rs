@@ -290,8 +290,10 @@ impl<'a> Company<'a> {
             0 if merged.is_some() || serves_alike => {
                 let version = self.version(index);
                 let team = &mut self.teams[index];
+                // The file names neither the switch nor a prerequisite, so both stay.
                 let whole = Table {
                     is_off: team.production.table.is_off,
+                    has_prerequisite: team.production.table.has_prerequisite,
                     ..file.clone()
                 };
                 let is_merged = output.stderr.contains("gets the file's edit");
@@ -422,6 +424,8 @@ impl<'a> Company<'a> {
 
         let table = production.table.clone();
         let is_served = !(is_tripped || table.is_off);
+        // A rollout waits for a person while a prerequisite keeps everyone out.
+        let reaches_users = is_served && (self.meets_prerequisite || !table.has_prerequisite);
         let has_schedules = production.next_due().is_some();
         let member = self.teams[team].member.clone();
         let admin = self.admin.clone();
@@ -482,7 +486,7 @@ impl<'a> Company<'a> {
                 )
             }
             Action::Rollout(audience)
-                if is_served && table.percent(audience) == 0 && !table.excludes(audience) =>
+                if reaches_users && table.percent(audience) == 0 && !table.excludes(audience) =>
             {
                 let line = format!(
                     "rollout start {key}{} --by-time --stages 50:1s,100:1s",
