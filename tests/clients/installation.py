@@ -58,7 +58,7 @@ def node() -> Path:
     sources = (HERE / "node" / "package.json", HERE / "node" / "package-lock.json")
     if not _fresh(folder, *sources):
         if shutil.which("npm") is None:
-            raise InstallationError("npm is missing: install Node.js 20 or newer")
+            raise InstallationError("npm is missing: install Node.js 26 or newer")
         _say(f"installing the Node clients into {folder}")
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)

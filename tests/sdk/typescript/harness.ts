@@ -92,7 +92,7 @@ export class Relay {
     });
     for (const [from, to] of [[client, node], [node, client]]) {
       this.sockets.push(from.unref());
-      from.on("data", (data) => this.mode === "up" && to.write(from === node ? this.answer(data) : data));
+      from.on("data", (data: Buffer) => this.mode === "up" && to.write(from === node ? this.answer(data) : data));
       from.on("error", () => to.destroy()).on("close", () => to.end());
     }
     this.set(this.mode);

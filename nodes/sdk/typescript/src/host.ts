@@ -3,5 +3,5 @@
 /** An edge runtime has no exit events. Its `process` is missing, or has methods that throw. */
 export const host: NodeJS.Process | undefined = "EdgeRuntime" in globalThis ? undefined : globalThis.process;
 
-/** It comes from `host`, because a bundler would follow an import. Undefined before Node.js 20.16. */
+/** It comes from `host`, because a bundler would follow an import. Undefined in an edge runtime. */
 export const nodeCrypto = host?.getBuiltinModule?.("node:crypto");

@@ -78,7 +78,7 @@ export function fromTestFile(content: unknown): Held | undefined {
 
 /** The module comes from `host`, because a bundler would follow an import, and an edge runtime has none. */
 export function fileSystem(): typeof import("node:fs") {
-  if (!host?.getBuiltinModule) throw new Error("reading rules from a file needs Node.js 20.16 or later, and no edge runtime");
+  if (!host?.getBuiltinModule) throw new Error("reading rules from a file needs Node.js, and does not work in an edge runtime");
   return host.getBuiltinModule("node:fs");
 }
 
