@@ -46,7 +46,7 @@ jobs:
     timeout-minutes: ${{ inputs.script == 'long' && 360 || 90 }}
     # The tests need root for network namespaces and TAP devices. The image provides Rust, and Debian 12 provides Python 3.11.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     defaults:
       run:
@@ -64,7 +64,7 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none

@@ -35,7 +35,7 @@ jobs:
     runs-on: ${{ matrix.arch == 'arm64' && 'ubuntu-24.04-arm' || 'ubuntu-24.04' }}
     timeout-minutes: 90
     # The oldest supported Rust. The binary needs this image's C library, glibc 2.36, or a newer one.
-    container: rust:1.90-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v4
         with:
@@ -93,7 +93,7 @@ jobs:
           python-version: "3.11"
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
       - name: Build the wheel
         run: python -m pip wheel --no-deps --wheel-dir target/dist nodes/sdk/python
       - name: Build the npm package

@@ -1,5 +1,5 @@
 # From the top of the repository: docker build -f nodes/deploy/Dockerfile -t featureops:0.1.5 .
-FROM rust:1.90-slim-bookworm AS build
+FROM rust:1.100-slim-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends g++ make perl
 WORKDIR /source
 COPY . .

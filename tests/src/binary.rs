@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The folder `target/<profile>` of this test executable, `target/<profile>/deps/<name>-<hash>`.
+/// The folder `target/<profile>` of this test executable, which Cargo puts below `target/<profile>/build`.
 fn profile_folder() -> PathBuf {
     let executable = std::env::current_exe().unwrap();
-    executable.ancestors().nth(2).unwrap().to_path_buf()
+    let build = executable.ancestors().find(|path| path.ends_with("build"));
+    build.unwrap().parent().unwrap().to_path_buf()
 }
 
 fn cargo(arguments: &[&str]) {

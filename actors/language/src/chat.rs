@@ -751,7 +751,7 @@ fn distinct(steps: Vec<Step>) -> Option<Vec<Step>> {
         .map(|step| {
             (
                 &step.intent.flag,
-                Some(&step.key).filter(|_| step.intent.flag.is_empty()),
+                step.intent.flag.is_empty().then_some(&step.key),
             )
         })
         .collect();

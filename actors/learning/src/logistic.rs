@@ -3,7 +3,8 @@
 //! A classifier calls `fit` for its logistic challenger. The fit ends with an error once the learner cancels the run.
 
 use linfa::Dataset;
-use linfa::traits::Fit;
+use linfa::traits::Fit as _;
+use linfa_for_linear::traits::Fit as _;
 use linfa_linear::LinearRegression;
 use linfa_logistic::LogisticRegression;
 use ndarray::{Array1, Array2, Axis, ShapeBuilder, s};
@@ -148,7 +149,7 @@ pub(crate) fn update(
         let hessian = rows.t().dot(&weighted) + Array2::<f64>::eye(start.len()) * precision;
         let solved = LinearRegression::new()
             .with_intercept(false)
-            .fit(&Dataset::new(hessian, gradient));
+            .fit(&linfa_for_linear::Dataset::new(hessian, gradient));
         let step = solved
             .map_err(|error| Error::Training(error.to_string()))?
             .params()

@@ -1,7 +1,7 @@
 //! Learns from past tests which wordings win: ridge regression on differences of text features, then calibration.
 
-use linfa::Dataset;
-use linfa::traits::Fit as _;
+use linfa_for_linear::Dataset;
+use linfa_for_linear::traits::Fit as _;
 use linfa_linear::LinearRegression;
 use ndarray::{Array1, Array2, Axis};
 use serde::{Deserialize, Serialize};

@@ -2,8 +2,8 @@
 
 use std::array::from_fn;
 
-use linfa::Dataset;
-use linfa::traits::Fit as _;
+use linfa_for_linear::Dataset;
+use linfa_for_linear::traits::Fit as _;
 use linfa_linear::LinearRegression;
 use ndarray::{Array1, Array2, Axis};
 

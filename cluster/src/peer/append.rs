@@ -194,6 +194,23 @@ where
     Ok(Box::pin(stream))
 }
 
+/// Reads a heartbeat's stream to its end. Raft sends no further heartbeat until then, so a lost one must not wait long.
+///
+/// # Errors
+/// The stream was not opened, or did not end in time.
+pub(super) async fn all_within<'s>(
+    within: Duration,
+    opening: impl Future<Output = Result<BoxStream<'s, Answered>, RPCError<Types>>>,
+) -> Result<BoxStream<'s, Answered>, RPCError<Types>> {
+    let read = async {
+        let answers: Vec<Answered> = opening.await?.collect().await;
+        Ok(futures_util::stream::iter(answers).boxed())
+    };
+    tokio::time::timeout(within, read)
+        .await
+        .map_err(|elapsed| unreachable(&elapsed))?
+}
+
 /// The follower's side: decodes requests for Raft until the stream ends or one is malformed. `led` is
 /// notified of each.
 pub(super) fn requests(

@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use featureops_proto::peer::TransferRequest;
-use futures_util::Stream;
 use futures_util::future::BoxFuture;
 use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use openraft::OptionalSend;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use super::{Peers, Target, Use, append, install, wire};
@@ -101,7 +101,7 @@ impl RaftNetworkV2<Types> for Way {
         &mut self,
         _request: AppendEntriesRequest<Types>,
         _option: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
         // raft appends by streams only.
         Err(unreachable(&io::Error::from(io::ErrorKind::Unsupported)).into())
     }
@@ -109,20 +109,23 @@ impl RaftNetworkV2<Types> for Way {
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
-        _option: RPCOption,
+        option: RPCOption,
     ) -> BoxFuture<
         's,
-        Result<BoxStream<'s, Result<StreamAppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+        Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
     >
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        Box::pin(append::open(
-            self.peers.clone(),
-            self.target(),
-            self.what,
-            input,
-        ))
+        let what = self.what;
+        let opening = append::open(self.peers.clone(), self.target(), what, input);
+        Box::pin(async move {
+            let answers = match what {
+                Use::Prompt => append::all_within(option.hard_ttl(), opening).await?,
+                Use::Bulk => opening.await?,
+            };
+            Ok(answers.map_ok(|answer| answer.map_err(Into::into)).boxed())
+        })
     }
 
     async fn vote(

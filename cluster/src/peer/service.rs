@@ -396,10 +396,13 @@ impl<F: Fold> PeerService for Service<F> {
 
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
         self.raft_caller(request.metadata()).await?;
-        let request = request.into_inner();
+        let raft = self.proposer.raft();
+        let own_vote = wire::ballot(&raft.metrics().borrow_watched().vote);
+        let mut request = request.into_inner();
+        wire::name_former_leader(&mut request, own_vote);
+
         let pre_vote = request.pre_vote;
         let request = wire::raft_vote_request(request).map_err(invalid)?;
-        let raft = self.proposer.raft();
         let response = if pre_vote {
             self.proposer.scoped(raft.pre_vote(request)).await
         } else {
@@ -433,8 +436,9 @@ impl<F: Fold> PeerService for Service<F> {
                 while let Some(result) = results.next().await {
                     let clock_ms = proposer.peers().clock_ms();
                     let life = proposer.peers().life();
-                    let answer =
-                        result.map(|result| wire::append_response(&result, clock_ms, life));
+                    let answer = result.map(|result| {
+                        wire::append_response(&result.map_err(Into::into), clock_ms, life)
+                    });
                     let answer = answer.map_err(ended);
                     if answers.send(answer).await.is_err() {
                         return;

@@ -1,7 +1,7 @@
 //! Implements openraft's traits on this crate's storage: types, log store, state machine and snapshots. The
 //! network is in [`crate::peer`].
 //!
-//! No openraft type leaves this crate, so upgrading its alpha releases affects nothing else.
+//! No openraft type leaves this crate, so upgrading it affects nothing else.
 
 pub(crate) mod growth;
 pub mod log_store;

@@ -168,7 +168,6 @@ impl Device for ValueDevice {
 
 impl ValueLane {
     /// A lane over `values`, and the future that runs it.
-    #[must_use]
     pub fn open(values: Arc<dyn Values>) -> (Self, LaneFuture) {
         let (queue, lane) = Queue::open(ValueDevice(values));
         (Self(queue), lane)
@@ -343,13 +342,11 @@ impl LogDevice {
 
 impl LogLane {
     /// A lane over `log` and `marks`, and the future that runs it.
-    #[must_use]
     pub fn open(log: Arc<dyn Log>, marks: Arc<dyn Marks>) -> (Self, LaneFuture) {
         Self::over(log, marks, None)
     }
 
     /// Like [`Self::open`], and also measures how long the lane's commits take.
-    #[must_use]
     pub fn open_timed(
         log: Arc<dyn Log>,
         marks: Arc<dyn Marks>,

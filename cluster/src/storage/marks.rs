@@ -161,9 +161,7 @@ pub fn decode(slot: &[u8]) -> Option<(u64, Mark)> {
     if crc32fast::hash(body).to_be_bytes() != checksum {
         return None;
     }
-    let mut words = body
-        .chunks_exact(8)
-        .filter_map(|chunk| <[u8; 8]>::try_from(chunk).ok().map(u64::from_be_bytes));
+    let mut words = body.as_chunks().0.iter().copied().map(u64::from_be_bytes);
     let mut word = || words.next();
     let magic = word()?;
     let sequence = word()?;

@@ -47,7 +47,7 @@ fn victim() {
             .map(|writer| {
                 let cluster = cluster.clone();
                 tokio::spawn(async move {
-                    for number in 0u64.. {
+                    for number in 0u64..=u64::MAX {
                         let text = format!("{}-{writer}-{number}", std::process::id());
                         cluster.propose(text.clone().into()).await.unwrap();
                         let mut out = std::io::stdout().lock();

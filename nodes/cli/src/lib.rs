@@ -298,7 +298,6 @@ pub mod internal {
     pub use crate::embedded::CommandLine;
 
     /// As [`crate::run`], and `--version` also names this commit and the feature level.
-    #[must_use]
     pub fn run_built_from(commit: &str) -> std::process::ExitCode {
         let version = env!("CARGO_PKG_VERSION");
         let level = featureops_state::FEATURE_LEVEL;
@@ -309,7 +308,6 @@ pub mod internal {
 }
 
 /// Runs the command line and says how it ended. Call it once, from `main`.
-#[must_use]
 pub fn run() -> ExitCode {
     execute(command())
 }

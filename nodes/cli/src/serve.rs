@@ -246,14 +246,10 @@ pub(super) async fn follow_hangups(
     clock: Arc<dyn Clock>,
 ) -> Infallible {
     let has_any = tls.is_some() || peer_tls.is_some();
-    let hangups = has_any.then(|| signal(SignalKind::hangup()).ok()).flatten();
-    let Some(mut hangups) = hangups else {
-        return std::future::pending().await;
-    };
-    loop {
-        if hangups.recv().await.is_none() {
-            return std::future::pending().await;
-        }
+    let mut hangups = has_any.then(|| signal(SignalKind::hangup()).ok()).flatten();
+    while let Some(hangups) = &mut hangups
+        && hangups.recv().await.is_some()
+    {
         let tls = tls.clone();
         let peer_tls = peer_tls.clone();
         let now_ms = clock.unix_ms();
@@ -264,6 +260,8 @@ pub(super) async fn follow_hangups(
 
         let _ = looked.await;
     }
+
+    std::future::pending().await
 }
 
 /// The variables that may be settings. Others may hold any bytes, and are nobody's business here.

@@ -280,7 +280,6 @@ impl<'a> Body<'a> {
         })
     }
 
-    #[must_use]
     pub fn messages(&self) -> impl ExactSizeIterator<Item = Result<Message<'a>, String>> {
         self.messages.iter().map(|json| {
             if json.len() > MAX_MESSAGE_BYTES && compact_bytes(json) > MAX_MESSAGE_BYTES {

@@ -9,7 +9,7 @@ use featureops_proto::v1::Consequences;
 use featureops_text::internal::consequences::{
     CONFIRM_ANY, CONFIRM_DESTRUCTIVE, METADATA, warnings,
 };
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost::Message as _;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -59,7 +59,7 @@ pub fn after_form(cx: &Context) -> Vec<String> {
 }
 
 /// It stands above `main`, whose content a live update replaces.
-pub fn banner(warnings: &[String]) -> Markup {
+pub fn banner(warnings: &[String]) -> Html {
     html! {
         @if !warnings.is_empty() {
             section #disturbed aria-label="Warnings about your change" {
@@ -70,12 +70,12 @@ pub fn banner(warnings: &[String]) -> Markup {
 }
 
 /// For a form that shows the consequences of its write.
-pub fn all_shown() -> Markup {
+pub fn all_shown() -> Html {
     hidden(FIELD, ALL)
 }
 
 /// For a form whose own words cover those that are not destructive.
-pub fn reversible_shown() -> Markup {
+pub fn reversible_shown() -> Html {
     hidden(FIELD, REVERSIBLE)
 }
 
@@ -112,7 +112,7 @@ pub fn of_metadata(metadata: &MetadataMap) -> Option<Consequences> {
 }
 
 /// The form keeps its CSRF token, from which request ids are derived, so its earlier writes are not made twice.
-pub fn question(cx: &Context, consequences: &Consequences) -> Markup {
+pub fn question(cx: &Context, consequences: &Consequences) -> Html {
     let fields = cx.form.fields().filter(|(name, _)| *name != FIELD);
     html! {
         section #consequences .card role="alert" tabindex="-1" {

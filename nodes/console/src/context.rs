@@ -9,7 +9,7 @@ use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Caller, Consequences, GetChangePolicyRequest};
 use featureops_text::format::key_of;
 use featureops_text::internal::pages::{self, Listing};
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 
 use crate::api::Api;
@@ -56,7 +56,7 @@ pub enum Outcome {
     /// Redirect, and confirm there.
     Done { url: String, notice: String },
     /// Show the page again with the input kept, together with this content.
-    Show(Markup),
+    Show(Html),
 }
 
 impl Context {
@@ -230,7 +230,7 @@ impl Context {
     }
 
     /// Shows an error beside its field, and returns it as a banner.
-    pub fn reject(&self, status: &Status) -> Markup {
+    pub fn reject(&self, status: &Status) -> Html {
         self.problem.get_or_init(|| Problem::of(status));
         crate::ui::error(status)
     }
@@ -297,7 +297,7 @@ impl Context {
         self.url(&format!("{collection}/{}", key_of(name)))
     }
 
-    pub fn link(&self, collection: &str, name: &str) -> Markup {
+    pub fn link(&self, collection: &str, name: &str) -> Html {
         let label = match collection {
             "flags" => self.flag_name(name),
             "metrics" => self.metric_name(key_of(name)),

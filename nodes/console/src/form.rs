@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use featureops_text::json::put_attribute;
 use featureops_text::three_way::{self, Conflict, Sides};
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::{Struct, Timestamp};
 use tonic::Status;
 
@@ -194,13 +194,13 @@ pub fn shows(submitted: &str, stored: &str) -> bool {
 }
 
 /// Remembers what a field first showed, so that saving it keeps what others have changed since.
-pub fn opened(cx: &Context, name: &str, shown: &str) -> Markup {
+pub fn opened(cx: &Context, name: &str, shown: &str) -> Html {
     let name = format!("{OPENED}{name}");
     ui::hidden(&name, cx.form.get(&name).unwrap_or(shown))
 }
 
 /// Says what saving does to the edits that someone else made while a form was open.
-pub fn edited_meanwhile(what: &str, conflicts: &[Conflict]) -> Markup {
+pub fn edited_meanwhile(what: &str, conflicts: &[Conflict]) -> Html {
     let title = format!("Someone else changed this {what} while you were editing");
     if conflicts.is_empty() {
         return ui::banner(

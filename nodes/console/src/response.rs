@@ -4,17 +4,17 @@ use std::io::Write as _;
 
 use axum::body::{Body, HttpBody as _};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
-use axum::response::{Html, IntoResponse as _, Response};
+use axum::response::{IntoResponse as _, Response};
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use maud::Markup;
+use maud::Html;
 use tonic::{Code, Status};
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; \
                       form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 const COMPRESS_FROM_BYTES: u64 = 512;
 
-pub fn page(error: Option<&Status>, markup: Markup) -> Response {
+pub fn page(error: Option<&Status>, markup: Html) -> Response {
     let code = match error.map(Status::code) {
         None => StatusCode::OK,
         Some(Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange) => {
@@ -29,7 +29,7 @@ pub fn page(error: Option<&Status>, markup: Markup) -> Response {
         Some(Code::Unknown) => StatusCode::GATEWAY_TIMEOUT,
         Some(_) => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    (code, Html(markup.into_string())).into_response()
+    (code, axum::response::Html(markup.into_string())).into_response()
 }
 
 pub fn redirect(url: &str) -> Response {

@@ -513,7 +513,7 @@ pub fn prepare(text: &str, select: Option<&str>, target: &Target<'_>) -> Result<
         import.flag_count += usize::from(converted.is_some());
         import
             .without_safe
-            .extend(Some(key).filter(|_| flag.safe_variant.is_none() && converted.is_some()));
+            .extend((flag.safe_variant.is_none() && converted.is_some()).then_some(key));
     }
 
     import.notes.extend(file.notes);

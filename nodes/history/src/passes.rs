@@ -173,7 +173,7 @@ fn run_in_parts(source: &Source, job: &mut Job<'_>, watcher: Watcher<'_>) -> Res
     let room = room.saturating_sub(size_of_val(directory.as_slice()));
     let mut parts = (job.user_bytes().div_ceil(planned(room)) as u64).clamp(2, MAX_PARTS);
     for stage in STAGES {
-        let mut next = Some(0_u64).filter(|_| job.needs(stage));
+        let mut next = job.needs(stage).then_some(0_u64);
         if next.is_none() {
             continue;
         }

@@ -127,7 +127,6 @@ fn found(mut reply: Value) -> Found {
 }
 
 /// Runs a tool. Its error says how to call it instead.
-#[must_use]
 pub fn run(
     transport: Transport,
     environment: &str,

@@ -266,13 +266,13 @@ fn cells_of(rows: &[(usize, usize, f64)], arms: usize, strata: usize) -> (Table,
     };
 
     let mut pooled = 0.0;
-    for stratum in 0..strata {
+    for (stratum, cells) in table.strata.iter_mut().enumerate() {
         pooled += moments(&group(stratum, None)).1;
-        for arm in 0..arms {
+        for (arm, cell) in cells.iter_mut().enumerate() {
             let values = group(stratum, Some(arm));
             if !values.is_empty() {
                 let (mean, squares) = moments(&values);
-                table.strata[stratum][arm] = Cell {
+                *cell = Cell {
                     units: values.len() as f64,
                     mean,
                     squares,

@@ -565,7 +565,7 @@ fn a_challenger_that_would_empty_or_flood_the_report_is_not_promoted() {
 
             let is_kept = index.is_multiple_of(kept_every);
             let history = FlagHistory {
-                fixed_variant: Some("on".into()).filter(|_| !index.is_multiple_of(10)),
+                fixed_variant: (!index.is_multiple_of(10)).then_some("on".into()),
                 ..history
             };
 

@@ -405,10 +405,8 @@ impl Producers {
             return false;
         }
         let mut seen = [0; WORDS];
-        for (word, bytes) in seen.iter_mut().zip(record.seen.chunks_exact(8)) {
-            let mut eight = [0; 8];
-            eight.copy_from_slice(bytes);
-            *word = u64::from_le_bytes(eight);
+        for (word, bytes) in seen.iter_mut().zip(record.seen.as_chunks().0) {
+            *word = u64::from_le_bytes(*bytes);
         }
 
         let replies = record

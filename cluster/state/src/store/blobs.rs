@@ -25,7 +25,7 @@ pub(super) const GRACE_MS: i64 = 600_000;
 /// The address of these bytes: SHA-256 in lowercase hexadecimal.
 #[must_use]
 pub fn blob_digest(bytes: &[u8]) -> String {
-    format!("{:x}", Sha256::digest(bytes))
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// The commands that upload a blob, in order.

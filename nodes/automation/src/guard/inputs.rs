@@ -162,7 +162,7 @@ fn explained(state: &State, window: &Window<'_>, plan: &GuardPlan) -> Vec<RangeI
     // The period of a resume holds traffic from both sides of it.
     ended
         .filter_map(periods)
-        .chain([reset..=reset])
+        .chain(std::iter::once(reset..=reset))
         .filter(|periods| *periods.end() >= window.first - PAST_PERIODS)
         .collect()
 }

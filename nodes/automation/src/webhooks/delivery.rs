@@ -13,7 +13,7 @@ use featureops_proto::v1::{Webhook, WebhookDelivery, WebhookEvent};
 use featureops_proto::{timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::store::{Stored, put_record};
-use hmac::{Hmac, Mac as _};
+use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde_json::json;
 use sha2::Sha256;
 

@@ -315,7 +315,7 @@ fn kept_rows(group: &dyn RowGroupReader, erased: &Erased) -> parquet::errors::Re
 
 #[cfg(test)]
 mod tests {
-    use parquet::file::reader::{FileReader as _, SerializedFileReader};
+    use parquet::file::reader::SerializedFileReader;
     use parquet::record::Field;
 
     use super::*;

@@ -72,7 +72,7 @@ pub fn is_degraded(cluster: &v1::Cluster) -> bool {
         .any(|member| matches!(member.mark(), Mark::Down | Mark::Left) || !member.fault.is_empty())
 }
 
-fn healthy(ok: bool) -> Markup {
+fn healthy(ok: bool) -> Html {
     if ok {
         ui::state("healthy")
     } else {
@@ -80,7 +80,7 @@ fn healthy(ok: bool) -> Markup {
     }
 }
 
-fn member(member: &v1::Member) -> Vec<Markup> {
+fn member(member: &v1::Member) -> Vec<Html> {
     let status = match member.mark() {
         Mark::Down | Mark::Left => ui::badge(Tone::Bad, "Down"),
         _ if member.draining => ui::badge(Tone::Warning, "Draining"),
@@ -99,7 +99,7 @@ fn member(member: &v1::Member) -> Vec<Markup> {
     ]
 }
 
-fn connector(cx: &Context, connector: &v1::Connector) -> Vec<Markup> {
+fn connector(cx: &Context, connector: &v1::Connector) -> Vec<Html> {
     row![
         ui::titled(html! { strong { (connector.id) } }, &connector.target),
         healthy(connector.healthy),

@@ -92,7 +92,7 @@ fn statistic_name(cx: &Context, name: &str) -> String {
 }
 
 /// A bar of the decision's variants with these weights.
-pub fn split(cx: &Context, decision: &v1::Decision, weights: &[u32]) -> Markup {
+pub fn split(cx: &Context, decision: &v1::Decision, weights: &[u32]) -> Html {
     let variants: Vec<String> = variants(decision)
         .iter()
         .map(|variant| cx.variant_name(variant))
@@ -163,7 +163,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     .live())
 }
 
-pub fn actions(cx: &Context, decision: &v1::Decision) -> Markup {
+pub fn actions(cx: &Context, decision: &v1::Decision) -> Html {
     html! {
         @if cx.may(Role::Approve) {
             @match decision.status() {
@@ -184,7 +184,7 @@ pub fn actions(cx: &Context, decision: &v1::Decision) -> Markup {
 }
 
 /// The traffic before and after a decision. Empty if it moves none.
-pub fn traffic(cx: &Context, decision: &v1::Decision) -> Markup {
+pub fn traffic(cx: &Context, decision: &v1::Decision) -> Html {
     html! {
         @for (label, weights) in [("Before", &decision.weights_before), ("After", &decision.weights_after)] {
             @if !weights.is_empty() && !decision.weights_after.is_empty() {
@@ -194,7 +194,7 @@ pub fn traffic(cx: &Context, decision: &v1::Decision) -> Markup {
     }
 }
 
-fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
+fn evidence(cx: &Context, decision: &v1::Decision) -> Html {
     let numbers = |heading, numbers: &[v1::Number]| {
         let rows = numbers.iter().map(|number| {
             let (name, format): (_, fn(f64) -> String) =
@@ -268,7 +268,7 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Markup {
 }
 
 /// The main statistics, which are recorded as `NAME.VARIANT`, with one row per variant.
-fn variant_statistics(cx: &Context, decision: &v1::Decision) -> Markup {
+fn variant_statistics(cx: &Context, decision: &v1::Decision) -> Html {
     let primary = decision
         .inputs
         .iter()

@@ -89,7 +89,7 @@ fn proposed(
     design: &v1::GoalDesign,
     idea: &v1::GoalHypothesis,
     metrics: &[v1::Metric],
-) -> Markup {
+) -> Html {
     let is_own = is_persons_own(idea);
     let title = if is_own {
         "A test of your own idea"

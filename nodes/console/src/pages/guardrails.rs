@@ -44,7 +44,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         .live())
 }
 
-pub async fn of_flag(cx: &Context) -> Result<Markup> {
+pub async fn of_flag(cx: &Context) -> Result<Html> {
     let guard = cx
         .read_or_empty(v1::GetGuardRequest {
             name: cx.name("guards", cx.key()),
@@ -112,7 +112,7 @@ pub async fn of_flag(cx: &Context) -> Result<Markup> {
     })
 }
 
-fn rule_row(cx: &Context, rule: &v1::GuardRule, actions: Markup) -> Vec<Markup> {
+fn rule_row(cx: &Context, rule: &v1::GuardRule, actions: Html) -> Vec<Html> {
     let response = if rule.hold_only {
         "Pause increases"
     } else {
@@ -185,7 +185,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     cx.done("Guardrails saved")
 }
 
-pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
+pub fn current(cx: &Context, status: &v1::GuardStatus) -> Html {
     let lost = v1::guard_coverage::Problem::LostTelemetry;
     let calm = if status
         .coverage
@@ -221,7 +221,7 @@ pub fn current(cx: &Context, status: &v1::GuardStatus) -> Markup {
     )
 }
 
-pub fn trends<'a>(cx: &Context, all: impl Iterator<Item = &'a v1::GuardTrend>) -> Markup {
+pub fn trends<'a>(cx: &Context, all: impl Iterator<Item = &'a v1::GuardTrend>) -> Html {
     let chart = |trend: &v1::GuardTrend| {
         let rule = trend.rule.clone().unwrap_or_default();
 
@@ -276,7 +276,7 @@ pub fn trends<'a>(cx: &Context, all: impl Iterator<Item = &'a v1::GuardTrend>) -
         )
     };
 
-    let charts: Vec<Markup> = all.map(chart).collect();
+    let charts: Vec<Html> = all.map(chart).collect();
     html! {
         @if !charts.is_empty() {
             div.columns {
@@ -289,7 +289,7 @@ pub fn trends<'a>(cx: &Context, all: impl Iterator<Item = &'a v1::GuardTrend>) -
 }
 
 /// Nothing unless the guardrails judge only some of the traces.
-pub fn sample(status: &v1::GuardStatus) -> Markup {
+pub fn sample(status: &v1::GuardStatus) -> Html {
     html! {
         @if let Some(share) = status.sampled_share {
             p {
@@ -302,12 +302,12 @@ pub fn sample(status: &v1::GuardStatus) -> Markup {
 
 const NO_HARM: &str = "No harm found";
 
-pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Markup {
+pub fn readings(cx: &Context, readings: &[v1::GuardReading]) -> Html {
     reading_table(cx, readings, NO_HARM)
 }
 
 /// `calm` is the verdict on a reading that shows no harm.
-fn reading_table(cx: &Context, readings: &[v1::GuardReading], calm: &str) -> Markup {
+fn reading_table(cx: &Context, readings: &[v1::GuardReading], calm: &str) -> Html {
     let rows = wording::distinct(readings).map(|reading| {
         let format = |value: f64| match &reading.rule {
             Some(rule) if !reading.is_count => amount(cx, rule, value),
@@ -367,7 +367,7 @@ fn is_beyond_limit(reading: &v1::GuardReading) -> bool {
 }
 
 /// The first series that a decision rests on.
-pub fn evidence_chart(cx: &Context, decision: &v1::GuardDecision) -> Markup {
+pub fn evidence_chart(cx: &Context, decision: &v1::GuardDecision) -> Html {
     let Some(inputs) = &decision.inputs else {
         return html! {};
     };

@@ -55,7 +55,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
 }
 
 /// Confirms the attributes that a review's link asks to add.
-fn addition(cx: &Context, sample: &v1::ContextSample) -> Markup {
+fn addition(cx: &Context, sample: &v1::ContextSample) -> Html {
     let mut wanted = cx.form.list("add");
     wanted.retain(|name| !sample.attributes.contains(name));
     let names = wanted.join(" and ");
@@ -111,7 +111,7 @@ async fn add_attributes(cx: &Context) -> Result<Outcome> {
     .await
 }
 
-fn history_form(cx: &Context, history: &v1::History) -> Markup {
+fn history_form(cx: &Context, history: &v1::History) -> Html {
     let settings = history.settings.clone().unwrap_or_default();
     card("Event history", cx.post(html! {
         (hidden("etag", &history.etag))

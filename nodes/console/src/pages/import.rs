@@ -75,7 +75,7 @@ async fn read(cx: &Context) -> Result<Import> {
     })
 }
 
-async fn review(cx: &Context) -> Result<Markup> {
+async fn review(cx: &Context) -> Result<Html> {
     let Import { request, notes } = read(cx).await?;
     let preview = Change::new(cx, [Operation::ImportFlags(request)])?
         .preview(cx)
@@ -107,7 +107,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             }
             (cx.field("conflicts", "If a flag changed both here and in the file").select([(0, "Stop, and name it"), (1, "Keep it as it is here"), (2, "Take the file's, for all flags")]))
         }))
-        div.actions { (submit("review", "Review import", if review.0.is_empty() { "primary" } else { "" })) }
+        div.actions { (submit("review", "Review import", if ui::is_blank(&review) { "primary" } else { "" })) }
         (review)
     });
 

@@ -49,7 +49,7 @@ fn title(item: &Item) -> &str {
     }
 }
 
-fn badge(item: &Item) -> Markup {
+fn badge(item: &Item) -> Html {
     let (tone, label) = match item.kind() {
         _ if item.progress() == Progress::CannotFinish => (Tone::Bad, "Cannot finish"),
         _ if item.reason == "paused" && item.kind() != Kind::Rollout => (Tone::Warning, "Paused"),
@@ -70,7 +70,7 @@ fn badge(item: &Item) -> Markup {
 }
 
 /// Only the flag says whether the kill switch or a rollback has stopped it.
-async fn exact_badge(cx: &Context, item: &Item, environment: &str) -> Result<Markup> {
+async fn exact_badge(cx: &Context, item: &Item, environment: &str) -> Result<Html> {
     if item.kind() == Kind::RolledBack {
         kill_switch::badge_of(cx, environment, key_of(&item.name)).await
     } else {
@@ -78,12 +78,12 @@ async fn exact_badge(cx: &Context, item: &Item, environment: &str) -> Result<Mar
     }
 }
 
-pub fn status(cx: &Context, item: &Item) -> Markup {
+pub fn status(cx: &Context, item: &Item) -> Html {
     ui::titled(badge(item), cx.time(item.time))
 }
 
 /// An item as an entry of a feed.
-pub async fn entry(cx: &Context, item: &Item) -> Result<Markup> {
+pub async fn entry(cx: &Context, item: &Item) -> Result<Html> {
     Ok(html! {
         @if let Some((environment, path)) = place(item) {
             li {
@@ -101,7 +101,7 @@ pub async fn entry(cx: &Context, item: &Item) -> Result<Markup> {
 }
 
 /// The number beside the menu's entry.
-pub async fn count(cx: &Context) -> Result<Markup> {
+pub async fn count(cx: &Context) -> Result<Html> {
     let inbox = cx.read(v1::GetInboxRequest {}).await?;
     let total = inbox.total.saturating_sub(inbox.of_others);
     Ok(html! {
@@ -154,7 +154,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
-async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
+async fn detail(cx: &Context, item: &Item) -> Result<Html> {
     let Some((environment, path)) = place(item) else {
         return Ok(html! {});
     };
@@ -194,7 +194,7 @@ async fn detail(cx: &Context, item: &Item) -> Result<Markup> {
 }
 
 /// A rollback has no item of its own while its incident is open.
-async fn resume_if_tripped(cx: &Context, key: &str) -> Result<Markup> {
+async fn resume_if_tripped(cx: &Context, key: &str) -> Result<Html> {
     let flag = cx
         .optional(v1::GetFlagRequest {
             name: cx.name("flags", key),
@@ -207,7 +207,7 @@ async fn resume_if_tripped(cx: &Context, key: &str) -> Result<Markup> {
     Ok(kill_switch::undo_button(&of_flag, &flag, ""))
 }
 
-fn restore_hold(cx: &Context, item: &Item) -> (Markup, Markup) {
+fn restore_hold(cx: &Context, item: &Item) -> (Html, Html) {
     let steps = html! {
         p { (ui::prose(&item.detail)) }
         p {
@@ -222,7 +222,7 @@ fn restore_hold(cx: &Context, item: &Item) -> (Markup, Markup) {
 }
 
 /// Who asks for a change, why, and for when.
-fn request_note(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+fn request_note(cx: &Context, change: &v1::ChangeRequest) -> Html {
     html! {
         p {
             strong { (text::author(change.author.as_ref())) }
@@ -247,7 +247,7 @@ fn request_note(cx: &Context, change: &v1::ChangeRequest) -> Markup {
 }
 
 /// What to decide on, and the buttons that do so. `cx` is that of the item's page.
-async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Markup, Markup)>> {
+async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Html, Html)>> {
     let name = item.name.clone();
     Ok(Some(match item.kind() {
         Kind::Change => {

@@ -151,7 +151,7 @@ pub fn named(cx: &Context, incident: &v1::Incident) -> v1::Incident {
 }
 
 /// The cause, and then what was done about it.
-pub fn summary(cx: &Context, incident: &v1::Incident) -> Markup {
+pub fn summary(cx: &Context, incident: &v1::Incident) -> Html {
     use featureops_guard::text::{headline, response};
     let incident = &named(cx, incident);
     html! {
@@ -164,7 +164,7 @@ pub fn summary(cx: &Context, incident: &v1::Incident) -> Markup {
     }
 }
 
-pub fn resolve_button(cx: &Context, style: &str) -> Markup {
+pub fn resolve_button(cx: &Context, style: &str) -> Html {
     html! {
         @if cx.may(Role::Operate) {
             (cx.confirm("resolve", "Resolve", style, html! {
@@ -174,7 +174,7 @@ pub fn resolve_button(cx: &Context, style: &str) -> Markup {
     }
 }
 
-fn next_steps(cx: &Context, incident: &v1::Incident) -> Markup {
+fn next_steps(cx: &Context, incident: &v1::Incident) -> Html {
     use featureops_guard::text::{Place, next_steps};
     html! {
         ol.bullets {
@@ -200,7 +200,7 @@ pub async fn resolve(cx: &Context) -> Result<Outcome> {
     cx.save(request, "Incident resolved").await
 }
 
-fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
+fn root_cause(cx: &Context, incident: &v1::Incident) -> Html {
     let suspects = incident.suspects.iter().map(|suspect| {
         let probability = if is_found_by_guardrail(incident, suspect) {
             html! { (text::sentence(&likelihood(incident, suspect))) }
@@ -264,7 +264,7 @@ fn root_cause(cx: &Context, incident: &v1::Incident) -> Markup {
     )
 }
 
-fn timeline(cx: &Context, incident: &v1::Incident) -> Markup {
+fn timeline(cx: &Context, incident: &v1::Incident) -> Html {
     let event = |title: &str, detail: &str| html! { strong { (title) } p { (detail) } };
     let mut events: Vec<_> = incident
         .related

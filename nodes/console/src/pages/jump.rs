@@ -30,7 +30,7 @@ pub async fn exact(cx: &Context, key: &str) -> Result<Option<String>> {
     Ok(experiment.map(|_| format!("experiments/{key}")))
 }
 
-fn experiment_link(cx: &Context, outcome: &v1::ExperimentOutcome) -> Markup {
+fn experiment_link(cx: &Context, outcome: &v1::ExperimentOutcome) -> Html {
     let entry = outcome.entry.clone().unwrap_or_default();
     let experiment = v1::Experiment {
         name: cx.name("experiments", &entry.id),
@@ -47,7 +47,7 @@ fn experiment_link(cx: &Context, outcome: &v1::ExperimentOutcome) -> Markup {
     }
 }
 
-pub async fn suggestions(cx: &Context) -> Result<Markup> {
+pub async fn suggestions(cx: &Context) -> Result<Html> {
     let query = cx.form.text("q").to_lowercase();
     if !(1..=WORDS_MAX).contains(&query.split_whitespace().count()) {
         return Ok(html! {});

@@ -42,7 +42,7 @@ mod prelude {
     pub use featureops_proto::v1::{self};
     pub use featureops_text::internal::cut::Cut;
     pub use featureops_text::words;
-    pub use maud::{Markup, html};
+    pub use maud::{Html, html};
     pub use tonic::Status;
     pub use v1::ask_step::Request as Operation;
 
@@ -136,7 +136,7 @@ pub fn shows_metrics(cx: &Context) -> bool {
 }
 
 /// The parts of pages that the script fetches by themselves.
-pub fn part(cx: &Context) -> BoxFuture<'_, Result<Markup>> {
+pub fn part(cx: &Context) -> BoxFuture<'_, Result<Html>> {
     match cx.path.split('/').skip(1).collect::<Vec<_>>().as_slice() {
         ["connection"] => connect::applications::connection(cx).boxed(),
         ["attributes", key] => conditions::offers::of_flag(cx, key).boxed(),
@@ -186,7 +186,7 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
     }
 }
 
-fn create_button(cx: &Context, collection: &str, label: &str) -> Markup {
+fn create_button(cx: &Context, collection: &str, label: &str) -> Html {
     html! {
         @if cx.may(Role::Edit) {
             a.button.primary href=(cx.url_of("new", collection)) { (label) }

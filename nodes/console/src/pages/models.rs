@@ -18,14 +18,14 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
-fn training_state(run: &v1::TrainingRun) -> Markup {
+fn training_state(run: &v1::TrainingRun) -> Html {
     match run.state() {
         v1::training_run::State::Promoted => ui::badge(Tone::Good, "Improved the model"),
         state => ui::state(state.as_str_name()),
     }
 }
 
-fn model(cx: &Context, model: &v1::Model) -> Markup {
+fn model(cx: &Context, model: &v1::Model) -> Html {
     let title = match key_of(&model.name) {
         "stale" => "Stale-flag detection",
         "impact" => "Rollout risk",

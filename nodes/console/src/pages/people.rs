@@ -83,7 +83,7 @@ fn is_person(token: &v1::Token) -> bool {
     token.account.is_some() || (has_peoples_roles && looks_personal)
 }
 
-fn first_admin(cx: &Context, options: &v1::SignInOptions) -> Markup {
+fn first_admin(cx: &Context, options: &v1::SignInOptions) -> Html {
     let content = html! {
         p.muted {
             "Nobody has to sign in yet, which is fine for a trial on this machine. To invite colleagues, create your own account first."
@@ -95,7 +95,7 @@ fn first_admin(cx: &Context, options: &v1::SignInOptions) -> Markup {
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let page =
-        |content: Markup| Page::new("People", content).summary("Who may sign in to this console.");
+        |content: Html| Page::new("People", content).summary("Who may sign in to this console.");
     let options = cx.read(v1::GetSignInOptionsRequest::default()).await?;
     if options.may_create_first_account {
         return Ok(page(first_admin(cx, &options)));
@@ -141,7 +141,7 @@ fn name_of(token: &v1::Token) -> String {
     text::person(key_of(&token.name))
 }
 
-fn person_row(cx: &Context, person: &v1::Token, has_passwords: bool) -> Vec<Markup> {
+fn person_row(cx: &Context, person: &v1::Token, has_passwords: bool) -> Vec<Html> {
     let is_caller = key_of(&person.name) == cx.caller.id;
     let can_change_role = !is_caller && cx.caller.feature_level >= levels::STRICT_APPROVAL;
     let can_get_link = has_passwords && !person.single_sign_on && !person.expired;
@@ -177,7 +177,7 @@ fn person_row(cx: &Context, person: &v1::Token, has_passwords: bool) -> Vec<Mark
     ]
 }
 
-fn role(cx: &Context, person: &v1::Token) -> Markup {
+fn role(cx: &Context, person: &v1::Token) -> Html {
     let expires = person.expire_time.is_some() && !person.expired && !person.single_sign_on;
     html! {
         @if let Some(access) = Access::of(person) {
@@ -197,7 +197,7 @@ fn role(cx: &Context, person: &v1::Token) -> Markup {
     }
 }
 
-fn status(cx: &Context, person: &v1::Token) -> Markup {
+fn status(cx: &Context, person: &v1::Token) -> Html {
     let (tone, label, detail) = match &person.account {
         _ if person.single_sign_on => (Tone::Good, "Active", html! { "Uses single sign-on" }),
         _ if person.expired => (Tone::Neutral, "Access ended", cx.time(person.expire_time)),
@@ -219,7 +219,7 @@ fn status(cx: &Context, person: &v1::Token) -> Markup {
 }
 
 /// The style sheet shows `custom` only while that choice is made.
-fn access_fields(chosen: &str, custom: Markup) -> Markup {
+fn access_fields(chosen: &str, custom: Html) -> Html {
     html! {
         fieldset.access {
             legend { "Role" }
@@ -233,7 +233,7 @@ fn access_fields(chosen: &str, custom: Markup) -> Markup {
 }
 
 /// Without passwords, a new person gets a token in place of a link.
-fn add_dialog(cx: &Context, can_invite: bool) -> Markup {
+fn add_dialog(cx: &Context, can_invite: bool) -> Html {
     let (action, label) = if can_invite {
         ("invite", "Invite")
     } else {
@@ -255,7 +255,7 @@ fn add_dialog(cx: &Context, can_invite: bool) -> Markup {
     cx.confirm(action, label, "primary", content)
 }
 
-fn role_dialog(cx: &Context, person: &v1::Token) -> Markup {
+fn role_dialog(cx: &Context, person: &v1::Token) -> Html {
     let chosen = Access::of(person).map_or(CUSTOM, |access| access.name);
     let content = html! {
         p { "For " strong { (name_of(person)) } ". The change applies at once." }
@@ -265,7 +265,7 @@ fn role_dialog(cx: &Context, person: &v1::Token) -> Markup {
     cx.confirm("update", "Change role", "", content)
 }
 
-fn link_dialog(cx: &Context, person: &v1::Token, is_caller: bool) -> Markup {
+fn link_dialog(cx: &Context, person: &v1::Token, is_caller: bool) -> Html {
     let has_password = person
         .account
         .as_ref()
@@ -298,7 +298,7 @@ fn link_dialog(cx: &Context, person: &v1::Token, is_caller: bool) -> Markup {
     cx.confirm("link", label, "", content)
 }
 
-fn withdraw_dialog(cx: &Context, person: &v1::Token) -> Markup {
+fn withdraw_dialog(cx: &Context, person: &v1::Token) -> Html {
     let content = html! {
         (hidden("person", &person.name))
         p { "The link for " strong { (name_of(person)) } " stops working. You can make a new one later." }

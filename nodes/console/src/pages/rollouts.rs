@@ -8,7 +8,7 @@ use crate::pages::prelude::*;
 
 const UNDER_WAY: i32 = 1;
 
-fn outcome(rollout: &v1::Rollout) -> Markup {
+fn outcome(rollout: &v1::Rollout) -> Html {
     let is_by_kill_switch = rollout.last_rollback.iter().any(kill_switch::is_used);
     let stop = if is_by_kill_switch {
         "kill switch used"
@@ -93,7 +93,10 @@ mod tests {
             };
             rollout.last_rollback.get_or_insert_default().decision = decision.to_owned();
 
-            assert_eq!(outcome(&rollout).0, ui::badge(Tone::Bad, label).0);
+            assert_eq!(
+                outcome(&rollout).into_string(),
+                ui::badge(Tone::Bad, label).into_string()
+            );
         }
     }
 }

@@ -61,7 +61,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     )))
 }
 
-fn approvals(cx: &Context) -> Markup {
+fn approvals(cx: &Context) -> Html {
     html! {
         fieldset.narrow disabled[!cx.may(Role::Admin)] {
             (card("Approvals", cx.post(html! {
@@ -75,7 +75,7 @@ fn approvals(cx: &Context) -> Markup {
     }
 }
 
-fn freezes(cx: &Context, oversight: &v1::Oversight) -> Markup {
+fn freezes(cx: &Context, oversight: &v1::Oversight) -> Html {
     let rows = oversight.freezes.iter().map(|freeze| {
         let remove = cx.post(
             html! { (ui::hidden_message("freeze", freeze)) div { (submit("unfreeze", "Remove", "quiet")) } },

@@ -9,7 +9,7 @@ const ASSESSED_PER_PAGE: i32 = 100;
 /// The filter that shows the saved report, which covers all flags at once.
 const WEEKLY: i32 = 1;
 
-pub fn category(flag: &v1::StaleAssessment) -> Markup {
+pub fn category(flag: &v1::StaleAssessment) -> Html {
     let is_in_code = flag.code.as_ref().is_some_and(|code| code.count > 0);
     match flag.category() {
         v1::stale_assessment::Category::SafeToRemove if is_in_code => {
@@ -27,7 +27,7 @@ fn is_unused(flag: &v1::StaleAssessment) -> bool {
 }
 
 /// The report, and what to show if it has no flags.
-async fn report(cx: &Context, is_weekly: bool) -> Result<(v1::StaleReport, Markup)> {
+async fn report(cx: &Context, is_weekly: bool) -> Result<(v1::StaleReport, Html)> {
     if is_weekly {
         let request = v1::GetWeeklyStaleReportRequest {
             parent: cx.parent(),
@@ -56,7 +56,7 @@ async fn report(cx: &Context, is_weekly: bool) -> Result<(v1::StaleReport, Marku
     Ok((report, ui::empty("This owner has no flags", all)))
 }
 
-async fn owner_filter(cx: &Context) -> Result<Markup> {
+async fn owner_filter(cx: &Context) -> Result<Html> {
     let request: v1::ListFlagMatchesRequest = cx.first_page(1);
     let owners = cx.read(request).await?.owners;
     let chosen = cx.form.raw("owner");
@@ -80,7 +80,7 @@ fn shows_chance(flag: &v1::StaleAssessment) -> bool {
     flag.category() <= v1::stale_assessment::Category::Review
 }
 
-fn flag_row(cx: &Context, flag: &v1::StaleAssessment, may_select: bool) -> Vec<Markup> {
+fn flag_row(cx: &Context, flag: &v1::StaleAssessment, may_select: bool) -> Vec<Html> {
     let reason = ui::prose(flag.reasons.first().map_or("", String::as_str));
     let name = html! {
         div.selectable {

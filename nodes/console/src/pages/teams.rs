@@ -13,7 +13,7 @@ pub async fn all(cx: &Context) -> Result<Vec<v1::Team>> {
 }
 
 /// Chooses one of these teams, or none. Nothing if there are no teams.
-pub fn field(cx: &Context, teams: &[v1::Team], label: &str, none: &str, initial: &str) -> Markup {
+pub fn field(cx: &Context, teams: &[v1::Team], label: &str, none: &str, initial: &str) -> Html {
     let ids = teams
         .iter()
         .map(|team| (key_of(&team.name), key_of(&team.name)));
@@ -37,7 +37,7 @@ pub async fn assign(cx: &Context, flags: Vec<String>, owner: String) -> Result<u
 }
 
 /// For a flag's settings.
-pub async fn card_of(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn card_of(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let teams = all(cx).await?;
     Ok(html! {
         @if !teams.is_empty() {
@@ -54,7 +54,7 @@ pub async fn card_of(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     })
 }
 
-fn editor(cx: &Context, team: &v1::Team) -> Markup {
+fn editor(cx: &Context, team: &v1::Team) -> Html {
     let text_field = |name: &str, label: &str, value: &str, hint: &str| {
         html! { label.field { span { (label) } input name=(name) value=(value); small { (hint) } } }
     };

@@ -57,7 +57,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         ]
     });
     let roles = card("Roles", table(&["Role", "What it allows"], roles, ""));
-    let page = |content: Markup| {
+    let page = |content: Html| {
         Page::new("Tokens", html! { (content) (roles) })
             .summary("The keys with which applications and scripts use this cluster.")
     };
@@ -110,7 +110,7 @@ pub async fn list(
 }
 
 /// What stands in place of a list of tokens that the caller may not read.
-pub fn unlisted(status: Status) -> Result<Markup> {
+pub fn unlisted(status: Status) -> Result<Html> {
     match status.code() {
         // The first token was just created, and its secret is on this page.
         tonic::Code::Unauthenticated => Ok(html! {
@@ -127,7 +127,7 @@ pub fn unlisted(status: Status) -> Result<Markup> {
     }
 }
 
-fn no_tokens(cx: &Context) -> Markup {
+fn no_tokens(cx: &Context) -> Html {
     if !cx.caller.id.is_empty() {
         return ui::empty(
             "No tokens yet",
@@ -153,7 +153,7 @@ pub async fn blank_forms(cx: &Context) -> Result<Option<Context>> {
     Ok(Some(blank))
 }
 
-fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
+fn token_row(cx: &Context, token: &v1::Token) -> Vec<Html> {
     let environments = if token.environments.is_empty() {
         "All environments".to_owned()
     } else {
@@ -198,7 +198,7 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Markup> {
     ]
 }
 
-pub fn role_tags(token: &v1::Token) -> Markup {
+pub fn role_tags(token: &v1::Token) -> Html {
     html! {
         @for held in roles::roles_of(token) {
             span.tag {
@@ -219,7 +219,7 @@ pub fn role_tags(token: &v1::Token) -> Markup {
 }
 
 /// The content of the dialog for [`revoke`].
-pub fn revocation(token: &v1::Token) -> Markup {
+pub fn revocation(token: &v1::Token) -> Html {
     html! {
         (hidden("revoked", &token.name))
         p {
@@ -238,7 +238,7 @@ fn rights_text(token: &v1::Token) -> String {
     format!("{held} in {}", token.environments.join(", "))
 }
 
-pub fn roles_field(token: &v1::Token) -> Markup {
+pub fn roles_field(token: &v1::Token) -> Html {
     html! {
         label.field {
             span { "Roles" }
@@ -249,7 +249,7 @@ pub fn roles_field(token: &v1::Token) -> Markup {
 }
 
 /// The fields for [`update`], apart from the roles.
-pub fn update_fields(token: &v1::Token) -> Markup {
+pub fn update_fields(token: &v1::Token) -> Html {
     html! {
         (hidden("updated", &token.name))
         (hidden("shown_rights", &rights_text(token)))
@@ -274,7 +274,7 @@ fn read_roles(cx: &Context, field: &str) -> Result<Vec<ScopedRole>> {
         .collect()
 }
 
-fn create_dialog(cx: &Context) -> Markup {
+fn create_dialog(cx: &Context) -> Html {
     let content = html! {
         (cx.field("name", "Name").hint("Shown in the audit log.").required())
         @if cx.caller.id.is_empty() {
@@ -287,7 +287,7 @@ fn create_dialog(cx: &Context) -> Markup {
 }
 
 /// Stands in place of [`rights_fields`] while authentication is off.
-pub fn first_token_fields() -> Markup {
+pub fn first_token_fields() -> Html {
     html! {
         (hidden("role", Role::Admin.as_str_name()))
         p.banner.warning {
@@ -297,7 +297,7 @@ pub fn first_token_fields() -> Markup {
 }
 
 /// The fields for [`read_rights`].
-pub fn rights_fields(cx: &Context, offered: &[Described], initial: &[Role]) -> Markup {
+pub fn rights_fields(cx: &Context, offered: &[Described], initial: &[Role]) -> Html {
     html! {
         fieldset.choices.listed {
             legend { "Roles" }

@@ -31,7 +31,7 @@ pub fn show(cx: &Context) -> Page {
         .result_last()
 }
 
-pub fn constraint_fields(cx: &Context) -> Markup {
+pub fn constraint_fields(cx: &Context) -> Html {
     html! {
         div.fields {
             (cx.field("claims", "True claims that the text may use").example("Free shipping, 30-day returns"))
@@ -57,7 +57,7 @@ pub fn brief(cx: &Context) -> v1::VariationBrief {
 }
 
 /// Browsers run no scripts in an `img`, so a generated SVG is safe to show.
-pub fn preview(value: Option<&prost_types::Value>) -> Markup {
+pub fn preview(value: Option<&prost_types::Value>) -> Html {
     match value.and_then(|value| value.kind.as_ref()) {
         Some(ValueKind::StringValue(url)) if url.starts_with("data:image/") => {
             html! { img.preview src=(url) alt="The variant's image"; }
@@ -68,7 +68,7 @@ pub fn preview(value: Option<&prost_types::Value>) -> Markup {
 }
 
 /// With what it rests on, because the same kind of change may have been tested on quite another element.
-fn forecast(prior: Option<&v1::MemoryForecast>) -> Markup {
+fn forecast(prior: Option<&v1::MemoryForecast>) -> Html {
     html! {
         @match prior {
             None => "No forecast",

@@ -104,7 +104,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
-fn create_dialog(cx: &Context, teams: &[v1::Team]) -> Markup {
+fn create_dialog(cx: &Context, teams: &[v1::Team]) -> Html {
     cx.confirm("create", "Add notification", "primary", html! {
         div.fields {
             (cx.field("key", "Name").example("releases").required())

@@ -8,7 +8,7 @@ use axum::response::Response;
 use featureops_proto::internal::person;
 use featureops_proto::v1;
 use featureops_proto::v1::sign_in_options::Passwords;
-use maud::{Markup, html};
+use maud::{Html, html};
 pub use password::first_admin_form;
 use tonic::{Code, Status};
 
@@ -155,7 +155,7 @@ async fn page(console: &Console, cx: &Context, next: &str, error: Option<&Status
     response::page(error, layout::standalone("Sign in to featureops", content))
 }
 
-fn token_form(cx: &Context, next: &str, is_primary: bool) -> Markup {
+fn token_form(cx: &Context, next: &str, is_primary: bool) -> Html {
     // Beside a password's field, a password manager must not take this one for it.
     let autocomplete = if is_primary {
         "current-password"

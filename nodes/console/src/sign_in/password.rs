@@ -4,7 +4,7 @@ use axum::http::{HeaderValue, header};
 use axum::response::Response;
 use featureops_proto::v1;
 use featureops_proto::v1::sign_in_options::Passwords;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tonic::{Code, Status};
 
 use super::{new_token_id, token_id};
@@ -72,7 +72,7 @@ async fn set_password(cx: &Context, jar: &mut Jar<'_>, request: v1::SignInReques
     jar.set(&Notice(format!("You are signed in as {name}")))
 }
 
-pub fn sign_in_form(cx: &Context, next: &str, is_primary: bool) -> Markup {
+pub fn sign_in_form(cx: &Context, next: &str, is_primary: bool) -> Html {
     html! {
         form.stack method="post" action="/console/sign-in" {
             (hidden("csrf", &cx.csrf))
@@ -87,7 +87,7 @@ pub fn sign_in_form(cx: &Context, next: &str, is_primary: bool) -> Markup {
     }
 }
 
-fn name_field(cx: &Context, hint: &str) -> Markup {
+fn name_field(cx: &Context, hint: &str) -> Html {
     html! {
         label.field {
             span { "Email or name" }
@@ -97,7 +97,7 @@ fn name_field(cx: &Context, hint: &str) -> Markup {
     }
 }
 
-fn new_password_fields(label: &str, options: &v1::SignInOptions) -> Markup {
+fn new_password_fields(label: &str, options: &v1::SignInOptions) -> Html {
     let length_min = options.min_password_characters;
     html! {
         label.field {
@@ -162,7 +162,7 @@ async fn replace_password(cx: &Context, jar: &mut Jar<'_>, person: &str) -> Resu
     jar.set(&Notice("Password changed".to_owned()))
 }
 
-fn change_form(cx: &Context, options: &v1::SignInOptions, person: &str) -> Markup {
+fn change_form(cx: &Context, options: &v1::SignInOptions, person: &str) -> Html {
     html! {
         form.stack method="post" action=(cx.url("password")) {
             (hidden("csrf", &cx.csrf))
@@ -179,7 +179,7 @@ fn change_form(cx: &Context, options: &v1::SignInOptions, person: &str) -> Marku
 }
 
 /// Tells a password manager whose password to store.
-fn own_name_field(id: &str) -> Markup {
+fn own_name_field(id: &str) -> Html {
     html! {
         label.field {
             span { "You sign in as" }
@@ -234,7 +234,7 @@ async fn create_first_admin(cx: &Context, jar: &mut Jar<'_>) -> Result<()> {
 }
 
 /// Leads to the address `next`, signed in.
-pub fn first_admin_form(cx: &Context, options: &v1::SignInOptions, next: &str) -> Markup {
+pub fn first_admin_form(cx: &Context, options: &v1::SignInOptions, next: &str) -> Html {
     html! {
         form.stack method="post" action="/console/first-admin" {
             (hidden("csrf", &cx.csrf))
@@ -328,7 +328,7 @@ async fn signed_in_as(cx: &Context) -> Option<String> {
     Some(caller.id)
 }
 
-fn join_form(cx: &Context, options: &v1::SignInOptions, invitation: &str) -> Markup {
+fn join_form(cx: &Context, options: &v1::SignInOptions, invitation: &str) -> Html {
     html! {
         form.stack method="post" action="/console/join" {
             (hidden("csrf", &cx.csrf))

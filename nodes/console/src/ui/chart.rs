@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 use serde_json::json;
 
 use super::{Tone, text};
@@ -89,7 +89,7 @@ impl Chart {
         }
     }
 
-    pub fn card(&self, title: &str, otherwise: &str) -> Markup {
+    pub fn card(&self, title: &str, otherwise: &str) -> Html {
         let times: BTreeSet<i64> = self
             .lines
             .iter()
@@ -143,7 +143,7 @@ impl Chart {
 }
 
 /// An interval around zero, on an axis from `-scale` to `scale`.
-pub fn interval([lower, estimate, upper]: [f64; 3], scale: f64, tone: Tone) -> Markup {
+pub fn interval([lower, estimate, upper]: [f64; 3], scale: f64, tone: Tone) -> Html {
     if [lower, estimate, upper].iter().any(|value| value.is_nan()) {
         return html! {};
     }
@@ -212,11 +212,11 @@ impl Axis {
     }
 
     /// An interval. A phone shows no table headings, so there it has the ends of the axis below it.
-    pub fn bar(&self, bounds: [f64; 3], tone: Tone) -> Markup {
+    pub fn bar(&self, bounds: [f64; 3], tone: Tone) -> Html {
         let bar = interval(bounds, self.scale, tone);
         let [lowest, _, zero, _, highest] = &self.labels;
         html! {
-            @if !bar.0.is_empty() {
+            @if !super::is_blank(&bar) {
                 div {
                     (bar)
                     div.axis-ends aria-hidden="true" { span { (lowest) } span { (zero) } span { (highest) } }
@@ -230,9 +230,9 @@ impl Axis {
         &self,
         headings: &[&str],
         bars: &str,
-        rows: impl IntoIterator<Item = Vec<Markup>>,
-        otherwise: impl Render,
-    ) -> Markup {
+        rows: impl IntoIterator<Item = Vec<Html>>,
+        otherwise: impl ToHtml,
+    ) -> Html {
         let rows: Vec<_> = rows.into_iter().collect();
         if rows.is_empty() {
             return super::table(headings, rows, otherwise);
@@ -264,7 +264,7 @@ pub fn scale(values: impl IntoIterator<Item = f64>) -> f64 {
         .fold(1e-9, f64::max)
 }
 
-pub fn meter(share: f64, label: &str) -> Markup {
+pub fn meter(share: f64, label: &str) -> Html {
     let width = if share.is_finite() {
         share.clamp(0.0, 1.0) * 100.0
     } else {
@@ -276,12 +276,12 @@ pub fn meter(share: f64, label: &str) -> Markup {
 }
 
 /// A variant's name in its series colour.
-pub fn swatch(index: usize, name: &str) -> Markup {
+pub fn swatch(index: usize, name: &str) -> Html {
     html! { span class={ "swatch series-" (index % COLOURS) } { (name) } }
 }
 
 /// A stacked bar of weights in basis points, with a legend.
-pub fn split(variants: &[String], weights: &[u32]) -> Markup {
+pub fn split(variants: &[String], weights: &[u32]) -> Html {
     let parts = variants
         .iter()
         .zip(weights)
@@ -291,7 +291,7 @@ pub fn split(variants: &[String], weights: &[u32]) -> Markup {
 }
 
 /// A stacked bar with a legend, from each part's colour, name and weight.
-pub fn coloured_split(parts: &[(usize, &str, u32)]) -> Markup {
+pub fn coloured_split(parts: &[(usize, &str, u32)]) -> Html {
     let start = |index: usize| {
         parts
             .iter()

@@ -1,29 +1,29 @@
 //! Forms and their controls. A control shows what was submitted, so a failed form keeps its input.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use crate::context::Context;
 use crate::session::fingerprint;
 
-pub fn hidden(name: &str, value: &str) -> Markup {
+pub fn hidden(name: &str, value: &str) -> Html {
     html! { input type="hidden" name=(name) value=(value); }
 }
 
 /// Carries what the user reviewed to the request that applies it.
-pub fn hidden_message(name: &str, message: &impl prost::Message) -> Markup {
+pub fn hidden_message(name: &str, message: &impl prost::Message) -> Html {
     hidden(name, &hex::encode(message.encode_to_vec()))
 }
 
 /// `style` is `primary`, `danger`, `quiet` or empty.
-pub fn submit(action: &str, label: &str, style: &str) -> Markup {
+pub fn submit(action: &str, label: &str, style: &str) -> Html {
     html! { button class=(style) name="action" value=(action) { (label) } }
 }
 
 /// Options from (value, label). A selected value that is not among them is added, so it is never changed silently.
 pub fn options(
-    choices: impl IntoIterator<Item = (impl ToString, impl Render)>,
+    choices: impl IntoIterator<Item = (impl ToString, impl ToHtml)>,
     selected: &str,
-) -> Markup {
+) -> Html {
     let choices: Vec<_> = choices
         .into_iter()
         .map(|(value, label)| (value.to_string(), label))
@@ -39,12 +39,12 @@ pub fn options(
 }
 
 /// The time zone of a `datetime-local` field. The script shows such fields in the viewer's zone, and submits them in UTC.
-pub fn zone() -> Markup {
+pub fn zone() -> Html {
     html! { span.muted data-zone { "(UTC)" } }
 }
 
 /// One of several options, drawn as a card.
-pub fn option_card(name: &str, value: &str, is_chosen: bool, title: &str, detail: &str) -> Markup {
+pub fn option_card(name: &str, value: &str, is_chosen: bool, title: &str, detail: &str) -> Html {
     html! {
         label.option {
             input type="radio" name=(name) value=(value) checked[is_chosen];
@@ -53,7 +53,7 @@ pub fn option_card(name: &str, value: &str, is_chosen: bool, title: &str, detail
     }
 }
 
-pub fn field_error(error: Option<&str>) -> Markup {
+pub fn field_error(error: Option<&str>) -> Html {
     html! {
         @if let Some(error) = error {
             small.invalid { (error) }
@@ -61,7 +61,7 @@ pub fn field_error(error: Option<&str>) -> Markup {
     }
 }
 
-pub fn suggestions(id: &str, values: impl IntoIterator<Item = impl Render>) -> Markup {
+pub fn suggestions(id: &str, values: impl IntoIterator<Item = impl ToHtml>) -> Html {
     html! {
         datalist id=(id) {
             @for value in values {
@@ -72,7 +72,7 @@ pub fn suggestions(id: &str, values: impl IntoIterator<Item = impl Render>) -> M
 }
 
 /// Lets the user pick a file, whose text the script puts into the text area `target`.
-pub fn file_picker(label: &str, target: &str) -> Markup {
+pub fn file_picker(label: &str, target: &str) -> Html {
     html! { label.field data-needs-script hidden { span { (label) } input type="file" data-into=(target); } }
 }
 
@@ -129,7 +129,7 @@ impl<'a> Field<'a> {
         }
     }
 
-    pub fn select(self, choices: impl IntoIterator<Item = (impl ToString, impl Render)>) -> Markup {
+    pub fn select(self, choices: impl IntoIterator<Item = (impl ToString, impl ToHtml)>) -> Html {
         self.around(
             html! {
                 select name=(self.name) aria-invalid=[self.error.and(Some("true"))] required[self.required] { (options(choices, self.value())) }
@@ -137,7 +137,7 @@ impl<'a> Field<'a> {
         )
     }
 
-    pub fn area(self) -> Markup {
+    pub fn area(self) -> Html {
         self.around(html! {
             textarea name=(self.name) aria-invalid=[self.error.and(Some("true"))] rows="3" placeholder=(self.example) required[self.required] { (area_text(self.value())) }
         })
@@ -147,7 +147,7 @@ impl<'a> Field<'a> {
         self.value.as_deref().unwrap_or_default()
     }
 
-    fn around(&self, control: Markup) -> Markup {
+    fn around(&self, control: Html) -> Html {
         html! {
             label.field {
                 span {
@@ -164,12 +164,12 @@ impl<'a> Field<'a> {
     }
 }
 
-impl Render for Field<'_> {
-    fn render(&self) -> Markup {
-        self.around(html! {
+impl ToHtml for Field<'_> {
+    fn append_html_to(&self, output: &mut maud::Output) {
+        output.push(self.around(html! {
             input name=(self.name) list=[self.list] aria-invalid=[self.error.and(Some("true"))] type=(self.kind) value=(self.value()) placeholder=(self.example)
                 step=[(self.kind == "number").then_some("any")] required[self.required] autocomplete="off";
-        })
+        }));
     }
 }
 
@@ -204,7 +204,7 @@ impl Context {
         }
     }
 
-    pub fn checkbox(&self, name: &str, value: &str, label: &str, initial: bool) -> Markup {
+    pub fn checkbox(&self, name: &str, value: &str, label: &str, initial: bool) -> Html {
         let checked = if self.posted {
             self.form.all(name).iter().any(|sent| sent == value)
         } else {
@@ -213,11 +213,11 @@ impl Context {
         html! { label.check { input type="checkbox" name=(name) value=(value) checked[checked]; (label) } }
     }
 
-    pub fn post(&self, content: Markup) -> Markup {
+    pub fn post(&self, content: Html) -> Html {
         self.post_to(&self.path, content)
     }
 
-    pub fn post_to(&self, path: &str, content: Markup) -> Markup {
+    pub fn post_to(&self, path: &str, content: Html) -> Html {
         html! {
             form.stack method="post" action=(self.url(path)) {
                 (hidden("csrf", &self.csrf))
@@ -230,14 +230,14 @@ impl Context {
     }
 
     /// A form that asks the page a question, and so can be linked to.
-    pub fn query(&self, content: Markup) -> Markup {
+    pub fn query(&self, content: Html) -> Html {
         html! {
             form.stack action={ "/console/" (self.path) } { (hidden("env", &self.environment)) (content) }
         }
     }
 
     /// A form that is submitted without leaving the page. Enter presses the button `first`.
-    pub fn editor(&self, first: &str, content: Markup) -> Markup {
+    pub fn editor(&self, first: &str, content: Html) -> Html {
         html! {
             div.editor {
                 (self.post(html! {
@@ -263,11 +263,11 @@ impl Context {
         self.posted && self.form.get("editing").is_some()
     }
 
-    pub fn search(&self, label: &str) -> Markup {
+    pub fn search(&self, label: &str) -> Html {
         self.search_with(label, html! {})
     }
 
-    pub fn search_with(&self, label: &str, filters: Markup) -> Markup {
+    pub fn search_with(&self, label: &str, filters: Html) -> Html {
         html! {
             form.search role="search" data-instant action={ "/console/" (self.path) } {
                 (hidden("env", &self.environment))
@@ -290,11 +290,12 @@ impl Context {
     }
 
     /// A button that opens a dialog, whose own button submits the action.
-    pub fn confirm(&self, action: &str, label: &str, style: &str, content: Markup) -> Markup {
+    pub fn confirm(&self, action: &str, label: &str, style: &str, content: Html) -> Html {
+        let source = content.clone().into_string();
         let id = format!(
             "{action}-{}",
             fingerprint(
-                [&self.environment, &self.path, &content.0]
+                [&self.environment, &self.path, &source]
                     .map(String::as_str)
                     .join(" ")
                     .as_bytes()
@@ -309,7 +310,7 @@ impl Context {
 
         html! {
             button type="button" class=(style) popovertarget=(id) { (label) }
-            dialog id=(id) popover closedby="any" aria-label=(label) data-reopen[self.action() == action && content.0.contains("class=\"invalid\"")] {
+            dialog id=(id) popover closedby="any" aria-label=(label) data-reopen[self.action() == action && source.contains("class=\"invalid\"")] {
                 (self.post(html! {
                     h2 {
                         (label)
@@ -329,7 +330,7 @@ impl Context {
 }
 
 /// The content of a `textarea`. Browsers drop one leading line break, so a text that starts with one needs another.
-pub fn area_text(text: impl Render) -> Markup {
+pub fn area_text(text: impl ToHtml) -> Html {
     html! { "\n" (text) }
 }
 

@@ -2,7 +2,7 @@
 
 use featureops_proto::v1::ClockStatus;
 use featureops_text::internal::timed::clock_warning;
-use maud::{DOCTYPE, Markup, Render, html};
+use maud::{DOCTYPE, Html, ToHtml, html};
 
 use super::{hidden, navigation, options};
 use crate::assets;
@@ -13,17 +13,17 @@ const ASK: &str = "Ask, or go to a flag or experiment";
 #[derive(Default)]
 pub struct Page {
     title: String,
-    status: Markup,
-    summary: Markup,
-    actions: Markup,
-    tabs: Markup,
-    content: Markup,
+    status: Html,
+    summary: Html,
+    actions: Html,
+    tabs: Html,
+    content: Html,
     live: bool,
     result_last: bool,
 }
 
 impl Page {
-    pub fn new(title: &str, content: Markup) -> Self {
+    pub fn new(title: &str, content: Html) -> Self {
         Self {
             title: title.to_owned(),
             content,
@@ -31,22 +31,22 @@ impl Page {
         }
     }
 
-    pub fn status(self, status: Markup) -> Self {
+    pub fn status(self, status: Html) -> Self {
         Self { status, ..self }
     }
 
-    pub fn summary(self, summary: impl Render) -> Self {
+    pub fn summary(self, summary: impl ToHtml) -> Self {
         Self {
-            summary: summary.render(),
+            summary: summary.to_html(),
             ..self
         }
     }
 
-    pub fn actions(self, actions: Markup) -> Self {
+    pub fn actions(self, actions: Html) -> Self {
         Self { actions, ..self }
     }
 
-    pub fn tabs(self, tabs: Markup) -> Self {
+    pub fn tabs(self, tabs: Html) -> Self {
         Self { tabs, ..self }
     }
 
@@ -70,8 +70,8 @@ pub fn render(
     notice: Option<String>,
     warnings: &[String],
     clock: &ClockStatus,
-    result: Markup,
-) -> Markup {
+    result: Html,
+) -> Html {
     let events = (page.live && !cx.posted).then(|| cx.url("events"));
     document(
         &format!("{} · {}", page.title, cx.environment),
@@ -119,7 +119,7 @@ pub fn render(
     )
 }
 
-fn clock_banner(clock: &ClockStatus) -> Markup {
+fn clock_banner(clock: &ClockStatus) -> Html {
     html! {
         @if let Some(warning) = clock_warning(clock) {
             section #clock-behind aria-label="Warning about cluster time" {
@@ -129,7 +129,7 @@ fn clock_banner(clock: &ClockStatus) -> Markup {
     }
 }
 
-fn switcher(cx: &Context) -> Markup {
+fn switcher(cx: &Context) -> Html {
     let path = navigation::counterpart(cx);
     html! {
         details.switcher {
@@ -147,7 +147,7 @@ fn switcher(cx: &Context) -> Markup {
     }
 }
 
-fn sidebar(cx: &Context) -> Markup {
+fn sidebar(cx: &Context) -> Html {
     html! {
         nav #navigation popover aria-label="Main" {
             a.brand href=(cx.url("")) { (logo()) "featureops" }
@@ -174,22 +174,22 @@ fn sidebar(cx: &Context) -> Markup {
 }
 
 /// A page for someone who may not be signed in.
-pub fn standalone(title: &str, content: Markup) -> Markup {
+pub fn standalone(title: &str, content: Html) -> Html {
     document(
         title,
         html! { main.standalone.card { (logo()) h1 { (title) } (content) } },
     )
 }
 
-fn logo() -> Markup {
+fn logo() -> Html {
     html! { img src=(assets::url("icon.svg")) alt="" width="28" height="28"; }
 }
 
-pub fn icon(shape: &str) -> Markup {
+pub fn icon(shape: &str) -> Html {
     html! { svg.icon viewBox="0 0 20 20" aria-hidden="true" { path d=(shape) {} } }
 }
 
-fn document(title: &str, body: Markup) -> Markup {
+fn document(title: &str, body: Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {

@@ -17,7 +17,7 @@ pub use fields::{
     suggestions, zone,
 };
 pub use layout::Page;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 pub use navigation::pages_named;
 use tonic::Status;
 
@@ -44,9 +44,9 @@ pub enum Tone {
     Bad,
 }
 
-impl Render for Tone {
-    fn render_to(&self, class: &mut String) {
-        class.push_str(match self {
+impl ToHtml for Tone {
+    fn append_html_to(&self, class: &mut maud::Output) {
+        class.push(match self {
             Self::Neutral => "neutral",
             Self::Info => "info",
             Self::Good => "good",
@@ -56,12 +56,12 @@ impl Render for Tone {
     }
 }
 
-pub fn badge(tone: Tone, text: &str) -> Markup {
+pub fn badge(tone: Tone, text: &str) -> Html {
     html! { span.badge.(tone) { (text) } }
 }
 
 /// A badge for the name of any state in the API.
-pub fn state(name: &str) -> Markup {
+pub fn state(name: &str) -> Html {
     let label = text::label(name);
     let tone = match label.as_str() {
         "Applied" | "Promoted" | "Healthy" | "Resolved" | "Recovered" | "Shipped" | "Completed"
@@ -99,7 +99,7 @@ impl From<Reading> for Tone {
 }
 
 /// A link that saves a table as a CSV file. The link holds the file, so its numbers are those of the page.
-pub fn csv_download(name: &str, csv: &str) -> Markup {
+pub fn csv_download(name: &str, csv: &str) -> Html {
     use base64::Engine as _;
 
     // Excel needs the byte order mark to read UTF-8.
@@ -109,7 +109,7 @@ pub fn csv_download(name: &str, csv: &str) -> Markup {
 }
 
 /// The badge for a result's reading, the same on every page.
-pub fn reading(reading: Reading) -> Markup {
+pub fn reading(reading: Reading) -> Html {
     html! {
         @if reading != Reading::Unspecified {
             (badge(reading.into(), &reading_title(reading)))
@@ -117,15 +117,15 @@ pub fn reading(reading: Reading) -> Markup {
     }
 }
 
-pub fn banner(tone: Tone, title: &str, content: impl Render) -> Markup {
+pub fn banner(tone: Tone, title: &str, content: impl ToHtml) -> Html {
     html! { section.banner.(tone) { h2 { (title) } div { (content) } } }
 }
 
-pub fn error(status: &Status) -> Markup {
+pub fn error(status: &Status) -> Html {
     html! { p.banner.bad role="alert" tabindex="-1" { (problem::Problem::of(status).sentence) } }
 }
 
-pub fn card(title: &str, content: Markup) -> Markup {
+pub fn card(title: &str, content: Html) -> Html {
     html! {
         section.card {
             @if !title.is_empty() {
@@ -137,21 +137,21 @@ pub fn card(title: &str, content: Markup) -> Markup {
 }
 
 /// Details that most readers do not need, behind a line that opens them.
-pub fn folded(summary: &str, content: Markup) -> Markup {
+pub fn folded(summary: &str, content: Html) -> Html {
     html! { details { summary { (summary) } div.stack { (content) } } }
 }
 
 /// Folded details of how a result was reached. Only here may a page name estimators, scores and command-line options.
-pub fn method(summary: &str, content: Markup) -> Markup {
+pub fn method(summary: &str, content: Html) -> Html {
     html! {
-        @if !content.0.is_empty() {
+        @if !is_blank(&content) {
             details.method { summary { (summary) } div.stack { (content) } }
         }
     }
 }
 
 /// A method's disclosure that only lists the notes of the API.
-pub fn method_notes(summary: &str, notes: &[String]) -> Markup {
+pub fn method_notes(summary: &str, notes: &[String]) -> Html {
     html! {
         @if !notes.is_empty() {
             (method(summary, bullets(notes)))
@@ -160,20 +160,20 @@ pub fn method_notes(summary: &str, notes: &[String]) -> Markup {
 }
 
 /// What a list shows in place of rows: why it is empty and what to do next.
-pub fn empty(title: &str, next_step: impl Render) -> Markup {
+pub fn empty(title: &str, next_step: impl ToHtml) -> Html {
     html! { div.empty { strong { (title) } div { (next_step) } } }
 }
 
-pub fn command(text: &str) -> Markup {
+pub fn command(text: &str) -> Html {
     html! { pre { code { (text) } } }
 }
 
 /// A heading that starts with `#` marks a numeric column. Without rows, `otherwise` is shown.
 pub fn table(
     headings: &[&str],
-    rows: impl IntoIterator<Item = Vec<Markup>>,
-    otherwise: impl Render,
-) -> Markup {
+    rows: impl IntoIterator<Item = Vec<Html>>,
+    otherwise: impl ToHtml,
+) -> Html {
     let rows: Vec<_> = rows.into_iter().collect();
     if rows.is_empty() {
         html! { div.muted { (otherwise) } }
@@ -183,7 +183,7 @@ pub fn table(
 }
 
 /// A table that has rows. `axis` is drawn below the heading that it names.
-pub fn grid(headings: &[&str], rows: &[Vec<Markup>], axis: Option<(&str, &Markup)>) -> Markup {
+pub fn grid(headings: &[&str], rows: &[Vec<Html>], axis: Option<(&str, &Html)>) -> Html {
     html! {
         div.table {
             table {
@@ -214,11 +214,11 @@ pub fn grid(headings: &[&str], rows: &[Vec<Markup>], axis: Option<(&str, &Markup
 }
 
 /// A table cell with a second line.
-pub fn titled(title: impl Render, detail: impl Render) -> Markup {
+pub fn titled(title: impl ToHtml, detail: impl ToHtml) -> Html {
     html! { (title) small { (detail) } }
 }
 
-pub fn stats(figures: &[(&str, String)]) -> Markup {
+pub fn stats(figures: &[(&str, String)]) -> Html {
     html! {
         dl.stats {
             @for (label, value) in figures {
@@ -228,18 +228,23 @@ pub fn stats(figures: &[(&str, String)]) -> Markup {
     }
 }
 
+/// Whether a template produced no output.
+pub fn is_blank(html: &Html) -> bool {
+    html.clone().into_string().is_empty()
+}
+
 /// One entry of a `dl.facts`, left out if empty.
-pub fn fact(label: &str, value: impl Render) -> Markup {
-    let value = value.render();
+pub fn fact(label: &str, value: impl ToHtml) -> Html {
+    let value = value.to_html();
     html! {
-        @if !value.0.is_empty() {
+        @if !is_blank(&value) {
             div { dt { (label) } dd { (value) } }
         }
     }
 }
 
 /// A sentence from the API, with its `quoted` parts set as code.
-pub fn prose(text: &str) -> Markup {
+pub fn prose(text: &str) -> Html {
     if text.matches('`').count() % 2 == 1 {
         return html! { (text) };
     }
@@ -255,7 +260,7 @@ pub fn prose(text: &str) -> Markup {
 }
 
 /// A person's text, with its web addresses as links.
-pub fn linked(text: &str) -> Markup {
+pub fn linked(text: &str) -> Html {
     html! {
         @for word in text.split_inclusive(char::is_whitespace) {
             @let address = word.trim_end().trim_end_matches(['.', ',', ';', ')']);
@@ -269,7 +274,7 @@ pub fn linked(text: &str) -> Markup {
     }
 }
 
-pub fn bullets<'a>(lines: impl IntoIterator<Item = &'a String>) -> Markup {
+pub fn bullets<'a>(lines: impl IntoIterator<Item = &'a String>) -> Html {
     html! {
         ul.bullets {
             @for line in lines {
@@ -283,8 +288,8 @@ pub fn bullets<'a>(lines: impl IntoIterator<Item = &'a String>) -> Markup {
 pub fn first<T>(
     items: impl IntoIterator<Item = T>,
     max: usize,
-    show: impl FnMut(T) -> Markup,
-) -> Markup {
+    show: impl FnMut(T) -> Html,
+) -> Html {
     let (shown, left_out) = Cut::new(items, max).map(show).into_parts();
     html! {
         @for item in shown {
@@ -298,7 +303,7 @@ pub fn first<T>(
 }
 
 /// Lines that start with `+`, `-` or a space.
-pub fn diff(text: &str) -> Markup {
+pub fn diff(text: &str) -> Html {
     html! {
         pre.diff {
             @for line in text.lines() {
@@ -313,7 +318,7 @@ pub fn diff(text: &str) -> Markup {
     }
 }
 
-pub fn chip(text: &str) -> Markup {
+pub fn chip(text: &str) -> Html {
     html! {
         @if !text.is_empty() {
             code.chip { (text) }
@@ -322,18 +327,18 @@ pub fn chip(text: &str) -> Markup {
 }
 
 /// An environment's name. Production looks different from the others.
-pub fn environment(id: &str) -> Markup {
+pub fn environment(id: &str) -> Html {
     html! { span.environment.production[id == featureops_proto::internal::PRODUCTION] { (id) } }
 }
 
 impl Context {
     /// A part of a page that the script fetches afterwards, because it may be slow.
-    pub fn deferred(&self, path: &str, otherwise: impl Render) -> Markup {
+    pub fn deferred(&self, path: &str, otherwise: impl ToHtml) -> Html {
         html! { div.deferred data-load=(self.url(&format!("parts/{path}"))) { (otherwise) } }
     }
 
     /// Links to sibling pages, as (path, label).
-    pub fn tabs(&self, tabs: &[(impl AsRef<str>, &str)]) -> Markup {
+    pub fn tabs(&self, tabs: &[(impl AsRef<str>, &str)]) -> Html {
         html! {
             nav.tabs aria-label="Sections" {
                 @for (path, label) in tabs {
@@ -344,7 +349,7 @@ impl Context {
     }
 
     /// Links that set the `filter` parameter to an enum's number.
-    pub fn filters(&self, filters: &[(i32, &str)]) -> Markup {
+    pub fn filters(&self, filters: &[(i32, &str)]) -> Html {
         let kept = [
             "q",
             "team",
@@ -371,7 +376,7 @@ impl Context {
         self.form.text("page")
     }
 
-    pub fn pager(&self, next: &str) -> Markup {
+    pub fn pager(&self, next: &str) -> Html {
         let kept = [
             "q",
             "filter",

@@ -1,6 +1,6 @@
 //! The menu of eight sections, which is the same on every page, and the links within a section.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::layout::icon;
 use crate::context::Context;
@@ -135,7 +135,7 @@ pub fn pages_named(text: &str) -> impl Iterator<Item = Link> {
         .filter(move |(_, label)| label.to_lowercase().contains(text))
 }
 
-pub fn sections(cx: &Context) -> Markup {
+pub fn sections(cx: &Context) -> Html {
     let (open, _) = current(&cx.path);
     html! {
         @for section in &SECTIONS {
@@ -152,7 +152,7 @@ pub fn sections(cx: &Context) -> Markup {
 }
 
 /// The pages of the current section or, on the page of one thing, the way back to its list.
-pub fn within_section(cx: &Context) -> Markup {
+pub fn within_section(cx: &Context) -> Html {
     let (section, (here, here_label)) = current(&cx.path);
     let is_below = cx.path != here && !VIEWS.contains(&cx.path.as_str());
     html! {

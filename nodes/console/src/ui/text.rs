@@ -6,7 +6,7 @@ use featureops_text::format::digits;
 pub use featureops_text::format::{count_text as count, key_of, plural, value_text};
 use featureops_text::span::moment_text;
 use featureops_text::words;
-use maud::{Markup, html};
+use maud::{Html, html};
 use prost_types::Timestamp;
 
 use crate::context::Context;
@@ -160,7 +160,7 @@ pub fn author(principal: Option<&Principal>) -> String {
 }
 
 /// A date and time, which the script shows in the viewer's zone.
-pub fn moment(time: Option<Timestamp>) -> Markup {
+pub fn moment(time: Option<Timestamp>) -> Html {
     html! {
         @if time.is_some() {
             time datetime=(moment_text(time.as_ref())) { (words::time(time.as_ref())) }
@@ -170,7 +170,7 @@ pub fn moment(time: Option<Timestamp>) -> Markup {
 
 impl Context {
     /// A relative time, with the exact one as its tooltip.
-    pub fn time(&self, time: Option<Timestamp>) -> Markup {
+    pub fn time(&self, time: Option<Timestamp>) -> Html {
         let Some(moment) = time else { return html! {} };
         let age = (self.now_ms / 1_000).saturating_sub(moment.seconds);
         let text = match age {
@@ -183,7 +183,7 @@ impl Context {
 }
 
 /// A value above its interval.
-pub fn estimate([lower, value, upper]: [f64; 3], format: impl Fn(f64) -> String) -> Markup {
+pub fn estimate([lower, value, upper]: [f64; 3], format: impl Fn(f64) -> String) -> Html {
     html! {
         strong { (format(value)) }
         @if value.is_finite() {

@@ -74,8 +74,8 @@ impl<'a> Val<'a> {
 /// Computed values: strings in one buffer and list items in another. Small rules need no heap memory.
 #[derive(Debug, Default)]
 pub(crate) struct Arena<'a> {
-    text: SmallVec<[u8; 256]>,
-    items: SmallVec<[Val<'a>; 16]>,
+    text: SmallVec<u8, 256>,
+    items: SmallVec<Val<'a>, 16>,
 }
 
 impl<'a> Arena<'a> {
@@ -144,7 +144,7 @@ impl<'a> Arena<'a> {
         if self.text.len() + text.len() > limits::MAX_TARGETING_TEXT_BYTES {
             return Err(Stop::OverBudget);
         }
-        self.text.extend_from_slice(text.as_bytes());
+        self.text.extend(text.as_bytes());
         Ok(())
     }
 

@@ -166,7 +166,7 @@ pub fn add_to(review: &mut ChangeReview, moves: &[String], is_all: bool) {
     if moves.is_empty() {
         return;
     }
-    let rest = Some(review.summary.clone()).filter(|_| !is_all);
+    let rest = (!is_all).then_some(review.summary.clone());
     review.summary = Vec::from_iter(rest.into_iter().chain(moves.iter().cloned())).join(" ");
 
     let note = |text| format!("{text} It still returns to the values from before the first edit.");

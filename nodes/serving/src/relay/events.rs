@@ -64,7 +64,7 @@ impl Reads {
 
     pub(super) fn wants_sample(&self) -> bool {
         self.samples_left
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, |left| {
                 left.checked_sub(1)
             })
             .is_ok()

@@ -164,7 +164,7 @@ impl Connection {
     pub(crate) fn check_head(&self) -> u8 {
         let older = |checks: u8| (checks > 0).then_some(checks.saturating_add(1));
         self.heading
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, older)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, older)
             .unwrap_or(0)
     }
 

@@ -57,7 +57,7 @@ impl Crowd {
     pub(super) fn enter(&self, most: usize) -> bool {
         let one_more = |pages: usize| (pages < most).then_some(pages + 1);
         self.pages
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, one_more)
             .is_ok()
     }
 

@@ -42,7 +42,7 @@ const KINDS: [(&str, &str); 11] = [
 ];
 
 /// The filters and the records.
-pub async fn list(cx: &Context) -> Result<Markup> {
+pub async fn list(cx: &Context) -> Result<Html> {
     // A date without a time stands for its whole day, in UTC.
     let bound = |field: &str, seconds: i64| match cx.form.raw(field) {
         day if day.is_empty() || day.contains('T') => cx.form.time(field),
@@ -124,7 +124,7 @@ async fn title(cx: &Context, record: &v1::AuditRecord) -> Result<String> {
     Ok(decisions::reason(&in_environment, &decision))
 }
 
-fn filters(cx: &Context) -> Markup {
+fn filters(cx: &Context) -> Html {
     let environments = cx
         .caller
         .environments
@@ -187,7 +187,7 @@ fn is_about_its_author(record: &v1::AuditRecord) -> bool {
     )
 }
 
-fn sentence(cx: &Context, record: &v1::AuditRecord) -> Markup {
+fn sentence(cx: &Context, record: &v1::AuditRecord) -> Html {
     let (collection, object) = match record.resource.split('/').collect::<Vec<_>>().as_slice() {
         ["environments", environment, collection, key]
             if LINKED.contains(collection) && record.refused.is_empty() =>
@@ -220,14 +220,14 @@ fn sentence(cx: &Context, record: &v1::AuditRecord) -> Markup {
     }
 }
 
-fn second_line(record: &v1::AuditRecord) -> Markup {
-    let parts = [detail(record), flags(record)].map(Markup::into_string);
+fn second_line(record: &v1::AuditRecord) -> Html {
+    let parts = [detail(record), flags(record)].map(Html::into_string);
     let shown = Vec::from_iter(parts.into_iter().filter(|part| !part.is_empty()));
-    maud::PreEscaped(shown.join(" · "))
+    Html::from_already_escaped(shown.join(" · "))
 }
 
 /// The flags that the record's resource does not name.
-fn flags(record: &v1::AuditRecord) -> Markup {
+fn flags(record: &v1::AuditRecord) -> Html {
     let others: Vec<&String> = record
         .flags
         .iter()
@@ -242,7 +242,7 @@ fn flags(record: &v1::AuditRecord) -> Markup {
     html! { (label) (chips) }
 }
 
-fn detail(record: &v1::AuditRecord) -> Markup {
+fn detail(record: &v1::AuditRecord) -> Html {
     let detail = featureops_text::stored::detail(&record.detail);
     if !record.refused.is_empty() {
         return html! { (ui::problem::Problem::of(&Status::invalid_argument(detail)).sentence) };

@@ -23,7 +23,7 @@ const STATES: [(State, &str); 5] = [
     (State::Rejected, "Rejected"),
 ];
 
-fn page(cx: &Context, shows_everything: bool, content: Markup) -> Page {
+fn page(cx: &Context, shows_everything: bool, content: Html) -> Page {
     let flag = [("q", cx.form.raw("q"))];
     let views = [
         ("activity/all", "Everything", shows_everything),
@@ -113,7 +113,7 @@ pub async fn decisions(cx: &Context) -> Result<Page> {
     )))
 }
 
-fn filters(cx: &Context, period: i32, status: i32) -> Markup {
+fn filters(cx: &Context, period: i32, status: i32) -> Html {
     const FLAG: &str = "A flag's exact key";
 
     html! {
@@ -132,7 +132,7 @@ fn filters(cx: &Context, period: i32, status: i32) -> Markup {
 }
 
 /// Of all flags, whatever the list is filtered by.
-async fn totals(cx: &Context, period_seconds: i32) -> Result<Markup> {
+async fn totals(cx: &Context, period_seconds: i32) -> Result<Html> {
     let request = v1::GetDecisionDigestRequest {
         parent: cx.parent(),
         window_seconds: period_seconds.unsigned_abs(),

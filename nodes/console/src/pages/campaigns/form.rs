@@ -98,7 +98,7 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
 }
 
 /// Empty for a boolean flag, which has no other values.
-fn generation_fields(cx: &Context, flag: &v1::Flag) -> Markup {
+fn generation_fields(cx: &Context, flag: &v1::Flag) -> Html {
     if flag.r#type() == ValueType::Boolean {
         return html! {};
     }

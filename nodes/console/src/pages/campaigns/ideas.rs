@@ -42,12 +42,12 @@ pub fn fields(
     flag: &v1::Flag,
     campaign: &v1::Campaign,
     is_suggested: impl Fn(&str) -> bool,
-) -> Markup {
+) -> Html {
     let was_tested = |name: &String| {
         let mut tested = campaign.rounds.iter().flat_map(|round| &round.variants);
         tested.any(|variant| variant.variant == *name)
     };
-    let choices: Vec<Markup> = flag
+    let choices: Vec<Html> = flag
         .variants
         .iter()
         .filter(|(name, value)| !was_tested(name) && objection(flag, campaign, value).is_none())

@@ -27,7 +27,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
     .live())
 }
 
-fn overview(cx: &Context, campaigns: &[v1::Campaign]) -> Markup {
+fn overview(cx: &Context, campaigns: &[v1::Campaign]) -> Html {
     let rows = campaigns.iter().map(|campaign| {
         let lift = bounds(
             campaign
@@ -76,7 +76,7 @@ fn text_of(cx: &Context, campaign: &v1::Campaign, variant: &str) -> String {
 }
 
 /// What users get today, and what that has gained.
-fn achievement(cx: &Context, campaign: &v1::Campaign) -> Markup {
+fn achievement(cx: &Context, campaign: &v1::Campaign) -> Html {
     let scores = campaign.scorecard.clone().unwrap_or_default();
     let metric = cx.metric_name(&campaign.primary_metric);
     let has_winner = campaign.champion != campaign.baseline;
@@ -149,7 +149,7 @@ fn unknown_gain(campaign: &v1::Campaign) -> &'static str {
 }
 
 /// What the campaign is doing, with its times in the viewer's zone.
-fn activity(campaign: &v1::Campaign) -> Markup {
+fn activity(campaign: &v1::Campaign) -> Html {
     if let Some(timed) = &campaign.timed_status {
         return html! { (text::sentence(&timed.lead)) " " (text::moment(timed.time)) };
     }
@@ -160,7 +160,7 @@ fn activity(campaign: &v1::Campaign) -> Markup {
     )))
 }
 
-fn status(campaign: &v1::Campaign) -> Markup {
+fn status(campaign: &v1::Campaign) -> Html {
     ui::state(
         if campaign.needs_approval && campaign.state() == State::Active {
             "proposed"
@@ -211,7 +211,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
-fn actions(cx: &Context, campaign: &v1::Campaign, flag: &v1::Flag) -> Markup {
+fn actions(cx: &Context, campaign: &v1::Campaign, flag: &v1::Flag) -> Html {
     if campaign.state() == State::Stopped || !(cx.may(Role::Edit) || cx.may(Role::Operate)) {
         return html! {};
     }
@@ -256,7 +256,7 @@ fn waiting_ideas(campaign: &v1::Campaign) -> Vec<v1::CampaignVariant> {
 }
 
 /// Empty without variants.
-fn listed(title: &str, variants: &[v1::CampaignVariant]) -> Markup {
+fn listed(title: &str, variants: &[v1::CampaignVariant]) -> Html {
     html! {
         @if !variants.is_empty() {
             (card(title, html! {
@@ -271,7 +271,7 @@ fn listed(title: &str, variants: &[v1::CampaignVariant]) -> Markup {
 }
 
 /// The variant's value, and its name if a person gave it one.
-fn preview(variant: &v1::CampaignVariant) -> Markup {
+fn preview(variant: &v1::CampaignVariant) -> Html {
     html! {
         (variations::preview(variant.value.as_ref()))
         @if !names::is_generated(&variant.variant) {
@@ -290,7 +290,7 @@ fn rationale(campaign: &v1::Campaign, variant: &v1::CampaignVariant) -> String {
     }
 }
 
-fn proposal(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Markup {
+fn proposal(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Html {
     let rows = round.variants.iter().map(|variant| {
         row![
             ui::titled(preview(variant), rationale(campaign, variant)),
@@ -310,7 +310,7 @@ fn proposal(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) ->
     )
 }
 
-fn round(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Markup {
+fn round(cx: &Context, campaign: &v1::Campaign, round: &v1::CampaignRound) -> Html {
     let results = round.results.clone().unwrap_or_default();
     let axis = chart::Axis::of_lifts(
         results

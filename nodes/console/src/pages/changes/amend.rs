@@ -16,7 +16,7 @@ pub const PARAMETER: &str = "amend";
 const REQUESTED: &str = "requested";
 
 /// Carries the request through its editor, so that the parts stay for which the editor has no field.
-pub fn requested_field(cx: &Context, shown: &impl prost::Message) -> Markup {
+pub fn requested_field(cx: &Context, shown: &impl prost::Message) -> Html {
     match cx.form.get(REQUESTED) {
         Some(carried) if cx.is_editing() => hidden(REQUESTED, carried),
         _ if !cx.is_editing() && cx.form.get(PARAMETER).is_some() => {
@@ -155,7 +155,7 @@ fn delayed(time: Option<Timestamp>, seconds: i64) -> Option<Timestamp> {
 }
 
 /// For the request's author.
-pub async fn dialog(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup> {
+pub async fn dialog(cx: &Context, change: &v1::ChangeRequest) -> Result<Html> {
     let later = later_steps(cx, change).await?.len() as u64;
     let mut change = change.clone();
     let is_open = matches!(

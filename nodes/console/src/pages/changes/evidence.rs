@@ -23,7 +23,7 @@ fn last_stage(assessment: &v1::ImpactAssessment) -> Option<Stage> {
 }
 
 /// How many users get another variant, in a sentence for each flag.
-pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Markup {
+pub fn affected_users(cx: &Context, review: &v1::ChangeReview) -> Html {
     html! {
         @for (flag, assessment) in &review.impacts {
             @if review.statuses.len() > 1 {
@@ -96,7 +96,7 @@ fn affected(assessment: &v1::ImpactAssessment) -> String {
 }
 
 /// What the estimate suggests doing. Empty if it suggests nothing.
-pub fn advice(cx: &Context, review: &v1::ChangeReview) -> Markup {
+pub fn advice(cx: &Context, review: &v1::ChangeReview) -> Html {
     html! {
         @for assessment in review.impacts.values() {
             @if !assessment.unknown_attributes.is_empty() {
@@ -137,7 +137,7 @@ fn with_metric_names(cx: &Context, reviewed: &v1::ExperimentReview) -> v1::Exper
     named
 }
 
-pub fn experiments(cx: &Context, review: &v1::ChangeReview) -> Markup {
+pub fn experiments(cx: &Context, review: &v1::ChangeReview) -> Html {
     html! {
         @for reviewed in &review.experiments {
             @let name = reviewed.experiment.as_ref().map_or("", |experiment| &experiment.name);
@@ -157,7 +157,7 @@ pub fn experiments(cx: &Context, review: &v1::ChangeReview) -> Markup {
 }
 
 /// The details of each estimate, folded away.
-pub fn estimates(cx: &Context, review: &v1::ChangeReview) -> Markup {
+pub fn estimates(cx: &Context, review: &v1::ChangeReview) -> Html {
     html! {
         @for (flag, assessment) in &review.impacts {
             @let subject = if review.statuses.len() > 1 { format!(" for {}", cx.flag_name(flag)) } else { String::new() };
@@ -173,7 +173,7 @@ pub fn estimates(cx: &Context, review: &v1::ChangeReview) -> Markup {
     }
 }
 
-fn figures(cx: &Context, assessment: &v1::ImpactAssessment, stage: &Stage) -> Markup {
+fn figures(cx: &Context, assessment: &v1::ImpactAssessment, stage: &Stage) -> Html {
     let share = stage.affected_share.unwrap_or_default();
     let segments = assessment
         .segments

@@ -73,11 +73,11 @@ pub fn summary(change: &v1::ChangeRequest) -> &str {
         .map_or("", |review| review.summary.trim_end_matches('.'))
 }
 
-pub fn link(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+pub fn link(cx: &Context, change: &v1::ChangeRequest) -> Html {
     html! { a.key href=(cx.url_of("changes", &change.name)) { (summary(change)) } }
 }
 
-pub fn badge(change: &v1::ChangeRequest) -> Markup {
+pub fn badge(change: &v1::ChangeRequest) -> Html {
     match change.state() {
         State::Pending => ui::badge(Tone::Warning, "Awaiting approval"),
         state => ui::state(state.as_str_name()),
@@ -164,7 +164,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
-fn comments(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+fn comments(cx: &Context, change: &v1::ChangeRequest) -> Html {
     let may_comment = [Role::Approve, Role::Operate, Role::Member]
         .into_iter()
         .any(|role| cx.may(role))
@@ -197,7 +197,7 @@ fn comments(cx: &Context, change: &v1::ChangeRequest) -> Markup {
 }
 
 /// What an approver must know before reading the review.
-pub async fn obstacles(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup> {
+pub async fn obstacles(cx: &Context, change: &v1::ChangeRequest) -> Result<Html> {
     let is_overdue = change.state() == State::Pending
         && change
             .apply_time
@@ -231,7 +231,7 @@ async fn is_of_others(cx: &Context, change: &v1::ChangeRequest) -> Result<bool> 
     Ok(flag.is_some_and(|flag| !cx.may_change(&flag.team)))
 }
 
-pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup> {
+pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Html> {
     // Without authentication everybody in the console is the same person.
     let me = if cx.caller.id.is_empty() {
         "local"

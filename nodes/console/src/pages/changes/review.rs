@@ -17,12 +17,12 @@ const TARGETING_FIELDS: [&str; 5] = [
 ];
 
 /// For a page or card whose title does not say what the change does.
-pub fn with_summary(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+pub fn with_summary(cx: &Context, change: &v1::ChangeRequest) -> Html {
     let summary = change.review.as_ref().map_or("", |review| &review.summary);
     content(cx, change, summary)
 }
 
-pub fn show(cx: &Context, change: &v1::ChangeRequest) -> Markup {
+pub fn show(cx: &Context, change: &v1::ChangeRequest) -> Html {
     content(cx, change, "")
 }
 
@@ -39,7 +39,7 @@ fn changes_only_audiences(step: &v1::AskStep) -> bool {
     }
 }
 
-fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Markup {
+fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Html {
     let review = change.review.clone().unwrap_or_default();
     let is_unchanged = |audience: &&v1::AudienceShare| {
         audience.before == audience.after && !audience.after.is_empty()
@@ -104,7 +104,7 @@ fn content(cx: &Context, change: &v1::ChangeRequest, summary: &str) -> Markup {
     }
 }
 
-fn audiences(change: &v1::ChangeRequest, audiences: &[&v1::AudienceShare]) -> Markup {
+fn audiences(change: &v1::ChangeRequest, audiences: &[&v1::AudienceShare]) -> Html {
     let is_rollout = change
         .operations
         .iter()

@@ -261,7 +261,7 @@ fn reviewed(preview: &v1::ChangeRequest) -> String {
 }
 
 /// The reason field of a dialog whose change may need approval.
-pub fn reason(cx: &Context) -> Markup {
+pub fn reason(cx: &Context) -> Html {
     let field = cx.field("reason", "Reason");
     html! {
         @if cx.requires_approval || cx.may_request(&cx.environment) && !cx.may(Role::Edit) {
@@ -282,12 +282,7 @@ pub fn outdated() -> Outcome {
 }
 
 /// The review and the button that confirms it, inside the form that led to it.
-pub fn panel(
-    cx: &Context,
-    preview: &v1::ChangeRequest,
-    can_schedule: bool,
-    more: Markup,
-) -> Markup {
+pub fn panel(cx: &Context, preview: &v1::ChangeRequest, can_schedule: bool, more: Html) -> Html {
     let title = html! { "Review changes to " (ui::environment(&cx.environment)) };
     confirmation(cx, preview, title, "Save changes", can_schedule, more)
 }
@@ -296,11 +291,11 @@ pub fn panel(
 pub fn confirmation(
     cx: &Context,
     preview: &v1::ChangeRequest,
-    title: Markup,
+    title: Html,
     label: &str,
     can_schedule: bool,
-    more: Markup,
-) -> Markup {
+    more: Html,
+) -> Html {
     let reason = cx.field("reason", "Reason");
     let is_switch =
         cx.segment(2) == "release" && cx.caller.feature_level >= levels::STRICT_APPROVAL;

@@ -3,7 +3,7 @@
 use crate::pages::prelude::*;
 
 /// `controls` gives what goes beside a step.
-pub fn show(steps: &[v1::TimelineStep], controls: impl Fn(&v1::TimelineStep) -> Markup) -> Markup {
+pub fn show(steps: &[v1::TimelineStep], controls: impl Fn(&v1::TimelineStep) -> Html) -> Html {
     let flags: Vec<&[v1::TimelineStep]> =
         steps.chunk_by(|one, next| one.flag == next.flag).collect();
     html! {

@@ -69,12 +69,12 @@ impl Known {
     }
 
     /// Once per form.
-    pub fn suggestions(&self) -> Markup {
+    pub fn suggestions(&self) -> Html {
         self.suggestions_as(ATTRIBUTES)
     }
 
     /// Once per dialog with [`short_fields`].
-    pub fn suggestions_for_dialog(&self) -> Markup {
+    pub fn suggestions_for_dialog(&self) -> Html {
         html! {
             (self.suggestions_as(DIALOG_ATTRIBUTES))
             (ui::suggestions(DIALOG_SEGMENTS, self.segment_keys()))
@@ -86,7 +86,7 @@ impl Known {
         segments.map(|segment| key_of(&segment.name))
     }
 
-    fn suggestions_as(&self, id: &str) -> Markup {
+    fn suggestions_as(&self, id: &str) -> Html {
         let key = self.segments.iter().map(|_| "targetingKey");
         ui::suggestions(
             id,
@@ -234,7 +234,7 @@ pub fn fields(
     prefix: &str,
     conditions: &[ConditionForm],
     without_any: &str,
-) -> Markup {
+) -> Html {
     let has_types = conditions.iter().any(ConditionForm::has_type);
     html! {
         (rows(cx, known, prefix, conditions, without_any))
@@ -249,7 +249,7 @@ pub fn rows(
     prefix: &str,
     conditions: &[ConditionForm],
     without_any: &str,
-) -> Markup {
+) -> Html {
     html! {
         @for (index, condition) in conditions.iter().enumerate() {
             @if condition.is_about_segments() {
@@ -274,7 +274,7 @@ const fn joining_word(index: usize) -> &'static str {
     if index == 0 { "If" } else { "and" }
 }
 
-fn remove_button(prefix: &str, index: usize) -> Markup {
+fn remove_button(prefix: &str, index: usize) -> Html {
     html! {
         button.quiet name="action" value={ (prefix) ":" (index) } aria-label="Remove condition" formnovalidate { "×" }
     }
@@ -283,7 +283,7 @@ fn remove_button(prefix: &str, index: usize) -> Markup {
 fn operator_options(
     operators: impl IntoIterator<Item = (Operator, &'static str)>,
     chosen: Operator,
-) -> Markup {
+) -> Html {
     let choices = operators
         .into_iter()
         .map(|(operator, label)| (operator.as_str_name(), label));
@@ -296,7 +296,7 @@ fn attribute_row(
     prefix: &str,
     index: usize,
     condition: &ConditionForm,
-) -> Markup {
+) -> Html {
     let name = |field: &str| format!("{prefix}.{field}");
     let error = cx.error_of(&name(&format!("values.{index}")));
     let rule_text = known
@@ -321,12 +321,7 @@ fn attribute_row(
 
 /// Folds away `others` and the type of each condition's values, unless one of the types is set.
 /// When the script redraws the form, it uses `id` to keep this section open.
-pub fn more_options(
-    id: &str,
-    prefix: &str,
-    conditions: &[ConditionForm],
-    others: Markup,
-) -> Markup {
+pub fn more_options(id: &str, prefix: &str, conditions: &[ConditionForm], others: Html) -> Html {
     let name = format!("{prefix}.type");
     let is_set =
         |condition: &ConditionForm| condition.has_type() && condition.kind != Kind::Automatic;
@@ -357,7 +352,7 @@ pub fn more_options(
 }
 
 /// A fixed number of conditions, for a dialog that is not drawn again. Those left empty do not count.
-pub fn short_fields(cx: &Context, prefix: &str) -> Markup {
+pub fn short_fields(cx: &Context, prefix: &str) -> Html {
     let mut conditions = read(&cx.form, prefix);
     conditions.resize_with(SHORT_ROWS, ConditionForm::default);
     html! {
@@ -370,7 +365,7 @@ pub fn short_fields(cx: &Context, prefix: &str) -> Markup {
 }
 
 /// The style sheet and the script turn a row whose operator is about segments into a choice among them.
-fn short_row(prefix: &str, index: usize, condition: &ConditionForm) -> Markup {
+fn short_row(prefix: &str, index: usize, condition: &ConditionForm) -> Html {
     let name = |field: &str| format!("{prefix}.{field}");
     let (which, example) = match index {
         0 => ("First", "Attribute"),
@@ -399,7 +394,7 @@ pub fn parse_short(form: &Form, prefix: &str) -> Result<Vec<v1::Condition>> {
 }
 
 /// A value, with its type unless it is plainly a text.
-fn chip(value: &Typed) -> Markup {
+fn chip(value: &Typed) -> Html {
     let is_plain = value.kind == "text"
         && !value
             .label
@@ -416,13 +411,13 @@ fn chip(value: &Typed) -> Markup {
     }
 }
 
-fn suggestion(choice: &str) -> Markup {
+fn suggestion(choice: &str) -> Html {
     html! {
         button.suggestion type="button" data-suggest=(values::item_text(choice)) { "+ " (choice) }
     }
 }
 
-fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Markup {
+fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Html {
     if condition.operator == Operator::Matches {
         return ui::field_error(condition.parse().err().as_deref());
     }

@@ -85,7 +85,7 @@ impl Offers {
     }
 
     /// Buttons, with which the script fills in the form's fields `user` and `attributes`.
-    fn show(&self, title: &str) -> Markup {
+    fn show(&self, title: &str) -> Html {
         html! {
             @if !self.0.is_empty() {
                 div.offers role="group" aria-label=(title) data-needs-script hidden {
@@ -97,7 +97,7 @@ impl Offers {
     }
 }
 
-fn line(attribute: &str, values: &BTreeMap<String, String>) -> Markup {
+fn line(attribute: &str, values: &BTreeMap<String, String>) -> Html {
     let is_key = attribute == TARGETING_KEY_ATTRIBUTE;
     let name = if is_key { "User key" } else { attribute };
     let button = |label: &str, entry: &str| {
@@ -117,7 +117,7 @@ fn line(attribute: &str, values: &BTreeMap<String, String>) -> Markup {
     }
 }
 
-pub async fn of_flag(cx: &Context, key: &str) -> Result<Markup> {
+pub async fn of_flag(cx: &Context, key: &str) -> Result<Html> {
     let name = cx.name("flags", key);
     let flag = cx.read(v1::GetFlagRequest { name }).await?;
     let segments = segments::all(cx).await?;
@@ -142,7 +142,7 @@ pub async fn of_flag(cx: &Context, key: &str) -> Result<Markup> {
     Ok(offers.show("What this flag's rules read"))
 }
 
-pub fn of_segment(segment: &v1::Segment, segments: &[v1::Segment]) -> Markup {
+pub fn of_segment(segment: &v1::Segment, segments: &[v1::Segment]) -> Html {
     let conditions = segment.clauses.iter().flat_map(|clause| &clause.conditions);
     Offers::of(&reached(conditions, segments)).show("What this segment reads")
 }

@@ -34,7 +34,7 @@ pub fn row(
     prefix: &str,
     index: usize,
     condition: &ConditionForm,
-) -> Markup {
+) -> Html {
     let name = |field: &str| format!("{prefix}.{field}");
     let error = cx.error_of(&name(&format!("values.{index}")));
     let available = known.segment_keys().count();
@@ -82,7 +82,7 @@ pub fn row(
 }
 
 /// The link opens a new tab, so that the edit is not lost. The script presses the button when the user returns.
-fn none_yet(cx: &Context) -> Markup {
+fn none_yet(cx: &Context) -> Html {
     html! {
         span.muted {
             "There is no segment to choose yet. "

@@ -29,7 +29,7 @@ fn sdk(application: &v1::Application) -> String {
     }
 }
 
-fn application_row(cx: &Context, application: &v1::Application) -> Vec<Markup> {
+fn application_row(cx: &Context, application: &v1::Application) -> Vec<Html> {
     let mode = match application.mode() {
         Mode::Unspecified => "",
         Mode::Remote => "Asks featureops for each value",
@@ -48,7 +48,7 @@ fn application_row(cx: &Context, application: &v1::Application) -> Vec<Markup> {
     ]
 }
 
-fn gaps(cx: &Context, listed: &v1::ListApplicationsResponse) -> Markup {
+fn gaps(cx: &Context, listed: &v1::ListApplicationsResponse) -> Html {
     let is_full = |gap: &v1::MissingUses| gap.cause() == v1::missing_uses::Cause::Full;
     let has_full_token = listed.missing_uses.iter().any(is_full);
     let has_silent_server = !listed.missing_uses.iter().all(is_full);
@@ -85,7 +85,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         .live())
 }
 
-fn listing(cx: &Context, listed: &v1::ListApplicationsResponse) -> Markup {
+fn listing(cx: &Context, listed: &v1::ListApplicationsResponse) -> Html {
     let mut headings = vec!["Application", "SDK", "Last seen"];
     headings.extend((!listed.tokens_hidden && !cx.caller.id.is_empty()).then_some("Token"));
     let rows = listed
@@ -105,12 +105,12 @@ fn listing(cx: &Context, listed: &v1::ListApplicationsResponse) -> Markup {
 }
 
 /// The part of the page Connect an app that the script fetches until it has nothing to wait for.
-pub async fn connection(cx: &Context) -> Result<Markup> {
+pub async fn connection(cx: &Context) -> Result<Html> {
     status(cx, cx.form.raw("app"), cx.form.raw("flag")).await
 }
 
 /// `token` is the id of the application's token, or empty for any application.
-pub fn waiting(token: &str) -> Markup {
+pub fn waiting(token: &str) -> Html {
     let awaited = match token {
         "" => "your application",
         token => token,
@@ -123,7 +123,7 @@ pub fn waiting(token: &str) -> Markup {
 }
 
 /// Which applications have just called with this token, or with any if it is empty, and whether they read the flag.
-pub async fn status(cx: &Context, token: &str, key: &str) -> Result<Markup> {
+pub async fn status(cx: &Context, token: &str, key: &str) -> Result<Html> {
     let listed = cx
         .read_all_or_empty(v1::ListApplicationsRequest::default())
         .await?;
@@ -164,7 +164,7 @@ pub async fn status(cx: &Context, token: &str, key: &str) -> Result<Markup> {
     })
 }
 
-fn connected_banner(cx: &Context, application: &v1::Application) -> Markup {
+fn connected_banner(cx: &Context, application: &v1::Application) -> Html {
     let title = format!("{} is connected", name(application));
     let detail = html! {
         "It uses " (sdk(application)) ", and was last seen " (cx.time(application.last_seen_time)) "."
@@ -173,7 +173,7 @@ fn connected_banner(cx: &Context, application: &v1::Application) -> Markup {
 }
 
 /// Whether the flag was evaluated, and which keys were asked for in vain.
-async fn reads(cx: &Context, key: &str) -> Result<Markup> {
+async fn reads(cx: &Context, key: &str) -> Result<Html> {
     let request = v1::GetFlagUsageRequest {
         name: cx.name("flags", key),
         days: 0,

@@ -141,7 +141,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
-async fn telemetry(cx: &Context) -> Result<Markup> {
+async fn telemetry(cx: &Context) -> Result<Html> {
     let report = cx
         .read_or_empty(v1::GetTelemetryRequest {
             parent: cx.parent(),

@@ -128,7 +128,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     Ok(Outcome::Show(steps(cx, &subject, Some(&issued), status)))
 }
 
-fn steps(cx: &Context, subject: &Subject, issued: Option<&Issued>, status: Markup) -> Markup {
+fn steps(cx: &Context, subject: &Subject, issued: Option<&Issued>, status: Html) -> Html {
     let token_id = issued.map_or("", |issued| issued.id.as_str());
     let status_url = cx.url_with(
         "parts/connection",
@@ -160,11 +160,11 @@ fn steps(cx: &Context, subject: &Subject, issued: Option<&Issued>, status: Marku
 }
 
 /// A link that opens another tab, because a new token cannot be shown again in this one.
-fn aside(cx: &Context, path: &str, label: &str) -> Markup {
+fn aside(cx: &Context, path: &str, label: &str) -> Html {
     html! { a href=(cx.url(path)) target="_blank" { (label) } }
 }
 
-fn languages(cx: &Context) -> Markup {
+fn languages(cx: &Context) -> Html {
     let chosen = chosen_language(cx).name;
     html! {
         fieldset.chips aria-label="Language" {
@@ -178,7 +178,7 @@ fn languages(cx: &Context) -> Markup {
     }
 }
 
-fn token_form(cx: &Context) -> Markup {
+fn token_form(cx: &Context) -> Html {
     let hint = format!(
         "The token works only in {}, and cannot change anything.",
         cx.environment
@@ -202,7 +202,7 @@ fn token_form(cx: &Context) -> Markup {
     }
 }
 
-fn new_token(cx: &Context, issued: &Issued) -> Markup {
+fn new_token(cx: &Context, issued: &Issued) -> Html {
     html! {
         p {
             "This is the token of " strong { (issued.application) } " in " (cx.environment)
@@ -227,7 +227,7 @@ fn language_steps(
     language: &Language,
     subject: &Subject,
     issued: Option<&Issued>,
-) -> Markup {
+) -> Html {
     if issued.is_some_and(|issued| issued.is_for_browsers != language.is_for_browsers()) {
         return needs_another_token(cx, language, subject);
     }
@@ -264,7 +264,7 @@ fn language_steps(
 }
 
 /// A server's token must never go into a page, and a page's token sees too little for a server.
-fn needs_another_token(cx: &Context, language: &Language, subject: &Subject) -> Markup {
+fn needs_another_token(cx: &Context, language: &Language, subject: &Subject) -> Html {
     let reason = if language.is_for_browsers() {
         "The token above is for a server. It must stay secret, so a web page needs its own. "
     } else {

@@ -94,7 +94,7 @@ impl Copying {
     }
 
     /// Says whether the named users come along, beside the link that changes that.
-    fn users_choice(&self, cx: &Context, count: usize) -> Markup {
+    fn users_choice(&self, cx: &Context, count: usize) -> Html {
         let other = Self {
             brings_users: !self.brings_users,
             ..self.clone()
@@ -115,7 +115,7 @@ impl Copying {
     }
 }
 
-async fn review(cx: &Context) -> Result<Markup> {
+async fn review(cx: &Context) -> Result<Html> {
     let copying = Copying::of(cx).await?;
     let preview = copying.change(cx)?.preview(cx).await?;
     let with_segments = copying.with_segments(cx, &preview).await;

@@ -12,7 +12,7 @@ const COPIED: &str = "copied";
 /// For each kind of thing that was not copied. The names travel in the address.
 const NAMED_MAX: usize = 3;
 
-pub fn button(cx: &Context) -> Markup {
+pub fn button(cx: &Context) -> Html {
     let sources = everywhere::environments(&cx.caller, &cx.environment);
     let choices = sources
         .iter()
@@ -90,7 +90,7 @@ pub async fn create(cx: &Context) -> Result<Outcome> {
 }
 
 /// What a new environment got, and what stayed behind.
-pub fn outcome(cx: &Context) -> Markup {
+pub fn outcome(cx: &Context) -> Html {
     let created = cx.form.text("created");
     let copied = cx.form.message::<v1::PromoteFlagsResponse>(COPIED).ok();
     let Some(mut copied) = copied.filter(|_| cx.caller.environments.contains(&created)) else {

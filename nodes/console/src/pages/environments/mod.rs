@@ -14,7 +14,7 @@ use crate::pages::prelude::*;
 const OTHERS_MAX: usize = 3;
 const FLAGS_PER_PAGE: i32 = 25;
 
-fn copy_link(key: &str, from: &str, to: &str, label: &str) -> Markup {
+fn copy_link(key: &str, from: &str, to: &str, label: &str) -> Html {
     html! { a.button href=(url_in(to, "environments/copy", &[("from", from), ("flag", key)])) { (label) } }
 }
 
@@ -163,7 +163,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
 }
 
 /// A flag's own lines. Those that one of the others lacks are marked.
-fn own_lines(flag: &v1::Flag, others: &[&v1::Flag]) -> Markup {
+fn own_lines(flag: &v1::Flag, others: &[&v1::Flag]) -> Html {
     let others: Vec<String> = others.iter().map(|other| words::flag(other)).collect();
     let text = words::flag(flag);
     let mut is_marked = vec![false; text.lines().count()];
@@ -193,7 +193,7 @@ fn uses_segments(flag: &v1::Flag) -> bool {
 }
 
 /// Another environment's flag, beside the current one's.
-fn other_card(cx: &Context, id: &str, flag: Option<&v1::Flag>, there: Option<&v1::Flag>) -> Markup {
+fn other_card(cx: &Context, id: &str, flag: Option<&v1::Flag>, there: Option<&v1::Flag>) -> Html {
     let key = cx.key();
     let here = cx.environment.as_str();
     let has_segments = flag.is_some_and(uses_segments);
@@ -232,7 +232,7 @@ fn other_card(cx: &Context, id: &str, flag: Option<&v1::Flag>, there: Option<&v1
 }
 
 /// A flag in each environment. A column has only what its own environment has.
-pub async fn of_flag(cx: &Context) -> Result<Markup> {
+pub async fn of_flag(cx: &Context) -> Result<Html> {
     let flag = flag_in(cx, &cx.environment, cx.key()).await?;
     let mut elsewhere = Vec::new();
     for id in others(cx) {

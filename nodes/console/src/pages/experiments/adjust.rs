@@ -8,7 +8,7 @@ pub fn excluded_segments(
     cx: &Context,
     experiment: &v1::Experiment,
     segments: &[v1::Segment],
-) -> Markup {
+) -> Html {
     let is_excluded = |key: &str| {
         experiment
             .excluded_segments
@@ -29,7 +29,7 @@ pub fn exclusion_dialog(
     cx: &Context,
     experiment: &v1::Experiment,
     segments: &[v1::Segment],
-) -> Markup {
+) -> Html {
     let is_open = matches!(
         experiment.state(),
         v1::experiment::State::Running | v1::experiment::State::Paused
@@ -55,7 +55,7 @@ pub fn dialogs(
     experiment: &v1::Experiment,
     result: &v1::ExperimentResult,
     all: &[v1::Metric],
-) -> Markup {
+) -> Html {
     let is_used = |key: &str| {
         result
             .metrics

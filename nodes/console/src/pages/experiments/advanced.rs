@@ -49,7 +49,7 @@ pub fn policy_label(experiment: &v1::Experiment) -> String {
         .map_or_else(|| text::label(name), |(_, label)| (*label).to_owned())
 }
 
-pub async fn fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Result<Markup> {
+pub async fn fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Result<Html> {
     let estimate = if cx.action() == "estimate" {
         estimate(cx, draft)
             .await
@@ -105,7 +105,7 @@ pub async fn fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Re
     })
 }
 
-fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Markup {
+fn traffic_fields(cx: &Context, flag: &v1::Flag, draft: &v1::Experiment) -> Html {
     let bandit = draft.bandit.clone().unwrap_or_default();
     let control = draft.arms.first().map_or("", |arm| arm.variant.as_str());
     let is_new = draft.create_time.is_none();
@@ -157,7 +157,7 @@ pub fn shown(cx: &Context, draft: &v1::Experiment) -> v1::Experiment {
     }
 }
 
-pub fn starting_split(cx: &Context, draft: &v1::Experiment) -> Markup {
+pub fn starting_split(cx: &Context, draft: &v1::Experiment) -> Html {
     let (variants, established): (Vec<_>, Vec<_>) = draft
         .arms
         .iter()
@@ -179,7 +179,7 @@ pub fn starting_split(cx: &Context, draft: &v1::Experiment) -> Markup {
     }
 }
 
-async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
+async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Html> {
     let segments = segments::all(cx).await?;
     let (layers, mut holdouts) = layers::all(cx).await?;
     holdouts.retain(|holdout| {
@@ -277,7 +277,7 @@ async fn sample_size(cx: &Context) -> Result<Option<u64>> {
     Ok(Some(cx.read(request).await?.users))
 }
 
-async fn estimate(cx: &Context, draft: &v1::Experiment) -> Result<Markup> {
+async fn estimate(cx: &Context, draft: &v1::Experiment) -> Result<Html> {
     let users = sample_size(cx)
         .await?
         .ok_or_else(|| Status::invalid_argument("Enter a baseline to estimate the sample size."))?;

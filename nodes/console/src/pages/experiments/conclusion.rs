@@ -3,7 +3,7 @@
 use crate::form;
 use crate::pages::prelude::*;
 
-pub fn show(cx: &Context, written: Option<&v1::ExperimentConclusion>) -> Markup {
+pub fn show(cx: &Context, written: Option<&v1::ExperimentConclusion>) -> Html {
     let written = written.cloned().unwrap_or_default();
     let is_empty = written == v1::ExperimentConclusion::default();
     let button = if is_empty {

@@ -15,7 +15,7 @@ pub fn finding(
     experiment: &v1::Experiment,
     result: &v1::ExperimentResult,
     segment: &v1::NotableSegment,
-) -> Markup {
+) -> Html {
     let primary = result.metrics.first();
     let metric = primary.and_then(|primary| primary.metric.as_ref());
     let form = metric.map(v1::ResultMetric::form);
@@ -51,7 +51,7 @@ pub fn finding(
 }
 
 /// Empty if the segment cannot be tested, as when its variant did harm. The API then suggests no command.
-fn button(cx: &Context, experiment: &v1::Experiment, segment: &v1::NotableSegment) -> Markup {
+fn button(cx: &Context, experiment: &v1::Experiment, segment: &v1::NotableSegment) -> Html {
     if segment.command.is_empty() || !cx.may(Role::Edit) {
         return html! {};
     }

@@ -72,7 +72,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
 }
 
 /// For the flag's Release dialog.
-pub async fn short_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn short_form(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let start = html! {
         @if run::obstacle(flag).is_none() {
             (submit("start", "Start experiment", "primary"))
@@ -88,7 +88,7 @@ pub async fn short_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     ))
 }
 
-async fn basic_fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+async fn basic_fields(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let variants: Vec<String> = run::variants(flag)
         .iter()
         .map(|variant| cx.variant_name(variant))
@@ -118,7 +118,7 @@ async fn basic_fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
             (ui::option_card("kind", "optimize", optimizes, "Optimize", "Traffic then moves to the leaders, and the winner ships by itself unless the environment limits that."))
         }
         div data-check="first-split" {
-            @if !split.0.is_empty() {
+            @if !ui::is_blank(&split) {
                 "It starts with this split:" (split)
             }
         }
@@ -144,7 +144,7 @@ const fn remedy(obstacle: &Obstacle) -> &'static str {
 }
 
 /// The metrics, and the events that none reads yet.
-async fn metric_field(cx: &Context, chosen: &str) -> Result<Markup> {
+async fn metric_field(cx: &Context, chosen: &str) -> Result<Html> {
     let metrics = metrics::all(cx).await?;
     let events = cx
         .optional(v1::ListEventsRequest {
@@ -293,7 +293,7 @@ async fn stored_draft(cx: &Context) -> Result<v1::Experiment> {
 }
 
 /// Links back to this page with the `flag` parameter set. A metric and a hypothesis from the address are kept.
-pub async fn flag_picker(cx: &Context) -> Result<Markup> {
+pub async fn flag_picker(cx: &Context) -> Result<Html> {
     let found = flags::list::matches(cx).await?;
     let [metric, hypothesis] = ["metric", "hypothesis"].map(|name| (name, cx.form.raw(name)));
     let kept = html! { (hidden(metric.0, metric.1)) (hidden(hypothesis.0, hypothesis.1)) };

@@ -11,7 +11,7 @@ use crate::pages::prelude::*;
 const INTERVAL: &str = "Change against control, with its 95% interval";
 
 /// The headline, the action and when to expect a verdict, with `context` below the headline. Then the warnings.
-pub fn summary(names: &Names, measured: &v1::ExperimentResult, context: Markup) -> Markup {
+pub fn summary(names: &Names, measured: &v1::ExperimentResult, context: Html) -> Html {
     let result = &names.in_result(measured);
     let is_blocked = result.reading() == Reading::Blocked;
     html! {
@@ -39,7 +39,7 @@ pub fn summary(names: &Names, measured: &v1::ExperimentResult, context: Markup) 
 }
 
 /// The lift to plan for, and what it is worth per month. Empty without a winner.
-pub fn gain(names: &Names, result: &v1::ExperimentResult) -> Markup {
+pub fn gain(names: &Names, result: &v1::ExperimentResult) -> Html {
     let primary = result.metrics.first().and_then(|row| row.metric.as_ref());
     let Some((gain, primary)) = result.expected_gain.as_ref().zip(primary) else {
         return html! {};
@@ -72,7 +72,7 @@ pub fn gain(names: &Names, result: &v1::ExperimentResult) -> Markup {
 }
 
 /// The leading variant's lift in the primary metric, with its interval as text and as a bar. Empty without a lift.
-pub fn small_chart(result: &v1::ExperimentResult) -> Markup {
+pub fn small_chart(result: &v1::ExperimentResult) -> Html {
     let cell = result.metrics.first().and_then(|primary| {
         primary
             .cells
@@ -93,7 +93,7 @@ pub fn small_chart(result: &v1::ExperimentResult) -> Markup {
     }
 }
 
-fn detectable(effect: &v1::DetectableEffect) -> Markup {
+fn detectable(effect: &v1::DetectableEffect) -> Html {
     html! {
         "By " (text::moment(effect.time)) ", this traffic can detect a change of "
         (featureops_text::format::digits(100.0 * effect.lift, 2)) "%"
@@ -101,7 +101,7 @@ fn detectable(effect: &v1::DetectableEffect) -> Markup {
 }
 
 /// When to expect a verdict.
-fn expectation(result: &v1::ExperimentResult) -> Markup {
+fn expectation(result: &v1::ExperimentResult) -> Html {
     html! {
         @match (format::first_verdict_time(result), result.outlook.last()) {
             (Some(time), _) => { "The first recommendation is possible on " (text::moment(Some(time))) "." }
@@ -112,7 +112,7 @@ fn expectation(result: &v1::ExperimentResult) -> Markup {
 }
 
 /// The table of all metrics. Its counts, intervals and method show on demand.
-pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Markup {
+pub fn details(cx: &Context, result: &v1::ExperimentResult) -> Html {
     let is_about_lifts = |note: &&v1::ResultNote| {
         matches!(
             note.id.as_str(),
@@ -219,7 +219,7 @@ fn bounds(cell: &v1::MetricCell) -> [f64; 3] {
 }
 
 /// One row for each metric and treatment: the primary metric first, then those that are harmed.
-pub fn metrics(names: &Names, all: &[v1::MetricResult]) -> Markup {
+pub fn metrics(names: &Names, all: &[v1::MetricResult]) -> Html {
     let axis = chart::Axis::of_lifts(all.iter().flat_map(|metric| &metric.cells).flat_map(bounds));
     let on_demand = |shown: &str, detail: &str| {
         html! {

@@ -18,7 +18,7 @@ pub async fn of_holdout(cx: &Context) -> Result<Page> {
     )
 }
 
-pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+pub async fn show(cx: &Context, experiment: &v1::Experiment) -> Result<Html> {
     let metrics = metrics::all(cx).await?;
     let segments = segments::all(cx).await?;
     let history = cx.read_or_empty(v1::GetHistoryRequest {}).await?;
@@ -181,7 +181,7 @@ fn rows(
     rows: &[v1::QueryRow],
     heading: &str,
     label: fn(&v1::QueryRow) -> &str,
-) -> Markup {
+) -> Html {
     let is_rate = metric.kind() == v1::metric::Kind::Proportion;
     let format = |value: f64| {
         if is_rate {
@@ -233,7 +233,7 @@ fn rows(
 }
 
 /// The API's sentences for these two notes name options of the command line.
-fn note_text(result: &v1::QueryResult, note: &v1::QueryNote) -> Markup {
+fn note_text(result: &v1::QueryResult, note: &v1::QueryNote) -> Html {
     match FindingId::of(&note.id) {
         Some(FindingId::Early) if result.interaction.is_none() => {
             html! {
@@ -249,7 +249,7 @@ fn note_text(result: &v1::QueryResult, note: &v1::QueryNote) -> Markup {
     }
 }
 
-fn results(cx: &Context, metric: &v1::Metric, result: &v1::QueryResult) -> Markup {
+fn results(cx: &Context, metric: &v1::Metric, result: &v1::QueryResult) -> Html {
     html! {
         @if !result.complete {
             (ui::banner(Tone::Warning, "Some events are missing", ui::bullets(result.gaps.iter().map(|gap| &gap.text))))

@@ -79,7 +79,7 @@ fn is_primary_worse(result: &v1::ExperimentResult) -> bool {
 }
 
 /// A variant that is shown by its text has its quotation marks already.
-fn quoted(variant: &str) -> Markup {
+fn quoted(variant: &str) -> Html {
     html! {
         @if variant.starts_with('“') {
             (variant)
@@ -89,7 +89,7 @@ fn quoted(variant: &str) -> Markup {
     }
 }
 
-pub fn title(result: &v1::ExperimentResult) -> Markup {
+pub fn title(result: &v1::ExperimentResult) -> Html {
     let variant = quoted(&result.variant);
     let changes = changes(result);
     html! {
@@ -127,7 +127,7 @@ pub fn says_all(result: &v1::ExperimentResult) -> bool {
 }
 
 /// The harms that the title leaves out, so that all show without scrolling.
-pub fn further_harms(result: &v1::ExperimentResult) -> Markup {
+pub fn further_harms(result: &v1::ExperimentResult) -> Html {
     html! {
         @for variant_result in result.variants.iter().filter(|_| result.reading() != Reading::Blocked) {
             @let harms = harms(result, variant_result);

@@ -61,7 +61,7 @@ fn as_queried(
 }
 
 /// The leading variant's result, and every other reading by which a filter can select the experiment.
-fn readings(result: &v1::ExperimentResult) -> Markup {
+fn readings(result: &v1::ExperimentResult) -> Html {
     let mut changes = headline::changes(result);
     if result.variants.len() > 1 && !changes.is_empty() {
         changes = format!("{}: {changes}", result.variant);
@@ -92,7 +92,7 @@ fn readings(result: &v1::ExperimentResult) -> Markup {
 }
 
 /// As in the filters, choosing control is no ship.
-async fn status(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+async fn status(cx: &Context, experiment: &v1::Experiment) -> Result<Html> {
     let shipped = cx.variant_name(&experiment.shipped_variant);
     Ok(match experiment.arms.first() {
         Some(control) if control.variant == experiment.shipped_variant => {

@@ -251,7 +251,7 @@ fn counted_users(experiment: &v1::Experiment, current: &v1::ExperimentStatus) ->
 }
 
 /// Only the flag says whether the kill switch or a rollback has stopped its experiment.
-async fn exact_status(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+async fn exact_status(cx: &Context, experiment: &v1::Experiment) -> Result<Html> {
     if experiment.state() == State::Tripped {
         super::flags::kill_switch::badge_of(cx, &cx.environment, key_of(&experiment.flag)).await
     } else {
@@ -259,7 +259,7 @@ async fn exact_status(cx: &Context, experiment: &v1::Experiment) -> Result<Marku
     }
 }
 
-pub fn status(experiment: &v1::Experiment) -> Markup {
+pub fn status(experiment: &v1::Experiment) -> Html {
     ui::state(match experiment.state() {
         _ if !experiment.shipped_variant.is_empty() => "shipped",
         State::Stopped => "ended",
@@ -273,7 +273,7 @@ fn actions(
     current: &v1::ExperimentStatus,
     check: &v1::ExperimentCheck,
     metrics: &[v1::Metric],
-) -> Markup {
+) -> Html {
     let result = fallback::of_status(current);
     let kept = format!(
         "Keep the flag's level, {}",

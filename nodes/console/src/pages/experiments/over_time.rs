@@ -8,7 +8,7 @@ use super::results::weight;
 use crate::pages::prelude::*;
 
 /// The primary metric's lift among the users of each day. It reads the event history.
-pub async fn lift(cx: &Context, key: &str) -> Result<Markup> {
+pub async fn lift(cx: &Context, key: &str) -> Result<Html> {
     let request = v1::QueryExperimentRequest {
         name: cx.name("experiments", key),
         ..Default::default()
@@ -39,7 +39,7 @@ pub async fn lift(cx: &Context, key: &str) -> Result<Markup> {
 }
 
 /// With the interval of the leading variant.
-pub fn daily_lift(cx: &Context, answer: &v1::QueryResult) -> Markup {
+pub fn daily_lift(cx: &Context, answer: &v1::QueryResult) -> Html {
     let metric = answer.rows.first().map_or("", |row| row.metric.as_str());
     let mut lines: BTreeMap<&str, Vec<(i64, &v1::QueryRow)>> = BTreeMap::new();
     for row in answer
@@ -109,7 +109,7 @@ pub async fn traffic(
     experiment: &v1::Experiment,
     current: &v1::ExperimentStatus,
     is_partly_shipped: bool,
-) -> Result<Markup> {
+) -> Result<Html> {
     let history = cx
         .read(v1::GetAllocationHistoryRequest {
             name: cx.resource(),
@@ -173,7 +173,7 @@ pub async fn traffic(
     })
 }
 
-pub async fn enrollment(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+pub async fn enrollment(cx: &Context, experiment: &v1::Experiment) -> Result<Html> {
     let age = cx.now_ms / 1_000 - experiment.start_time.unwrap_or_default().seconds;
     let (resolution, title) = if age < 7_200 {
         (Resolution::Minutes, "New users per minute")

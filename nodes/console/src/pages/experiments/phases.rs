@@ -6,7 +6,7 @@ use featureops_text::results::{PHASES_OVERLAP, fallback, phase_end_text};
 use crate::pages::prelude::*;
 
 /// Empty if the experiment is in its first phase.
-pub fn show(cx: &Context, phases: &[v1::PhaseResult]) -> Markup {
+pub fn show(cx: &Context, phases: &[v1::PhaseResult]) -> Html {
     let rows = phases.iter().map(|phase| {
         let has_users = |variant: &str| {
             phase
@@ -39,7 +39,7 @@ pub fn show(cx: &Context, phases: &[v1::PhaseResult]) -> Markup {
     }
 }
 
-fn line(cx: &Context, result: &v1::ExperimentResult, arm: &v1::VariantResult) -> Markup {
+fn line(cx: &Context, result: &v1::ExperimentResult, arm: &v1::VariantResult) -> Html {
     html! {
         p {
             (cx.variant_name(&arm.variant)) " "

@@ -9,7 +9,7 @@ pub fn show(
     experiment: &v1::Experiment,
     status: &v1::PolicyStatus,
     is_early: bool,
-) -> Markup {
+) -> Html {
     if status.notes.is_empty()
         && status.rules.is_empty()
         && status.lifts.is_empty()
@@ -94,6 +94,6 @@ fn bounds(interval: Option<v1::PolicyInterval>) -> [f64; 3] {
     })
 }
 
-fn estimate(interval: Option<v1::PolicyInterval>) -> Markup {
+fn estimate(interval: Option<v1::PolicyInterval>) -> Html {
     text::estimate(bounds(interval), text::number)
 }

@@ -116,7 +116,7 @@ fn offset(cx: &Context) -> u32 {
     cx.page_token().parse().unwrap_or_default()
 }
 
-pub fn controls(cx: &Context) -> Markup {
+pub fn controls(cx: &Context) -> Html {
     let raw = |name| cx.form.raw(name);
     let has_more = ["metric", "direction", "person", "from", "until"]
         .iter()
@@ -147,7 +147,7 @@ pub fn controls(cx: &Context) -> Markup {
 }
 
 /// How many match, what could not be judged, and the links to other pages.
-pub fn footer(cx: &Context, found: &v1::FindExperimentsResponse) -> Markup {
+pub fn footer(cx: &Context, found: &v1::FindExperimentsResponse) -> Html {
     let next = match found.omitted {
         0 => String::new(),
         omitted => (found.total - omitted).to_string(),

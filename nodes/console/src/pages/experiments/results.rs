@@ -17,7 +17,7 @@ pub async fn show(
     current: &v1::ExperimentStatus,
     analysis: &v1::ExperimentAnalysis,
     ship_limit: Option<&Point>,
-) -> Result<Markup> {
+) -> Result<Html> {
     let is_bandit = experiment.policy() == v1::experiment::Policy::Thompson;
     let is_partly_shipped = ship_limit.is_some_and(|point| point.open);
     let arms = current.arms.iter().enumerate().map(|(index, arm)| {
@@ -127,7 +127,7 @@ fn outcome(
     experiment: &v1::Experiment,
     result: &v1::ExperimentResult,
     ship_limit: Option<&Point>,
-) -> Markup {
+) -> Html {
     let flag = |label| html! { a href=(cx.url_of("flags", &experiment.flag)) { (label) } };
     let is_warned = |id: &str| result.warnings.iter().any(|note| note.id == id);
     html! {

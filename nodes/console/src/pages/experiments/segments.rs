@@ -10,7 +10,7 @@ pub fn show(
     experiment: &v1::Experiment,
     analysis: &v1::ExperimentAnalysis,
     difference: &impl Fn(f64) -> String,
-) -> Markup {
+) -> Html {
     let search = analysis.segments.clone().unwrap_or_default();
     let rows = search.findings.iter().map(|finding| {
         let segment = html! {

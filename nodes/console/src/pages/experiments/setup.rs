@@ -11,7 +11,7 @@ pub async fn show(
     experiment: &v1::Experiment,
     current: &v1::ExperimentStatus,
     check: &v1::ExperimentCheck,
-) -> Result<Markup> {
+) -> Result<Html> {
     let mut checklist = html! {};
     if experiment.start_time.is_none() {
         let rows = super::shipping::start_points(check).map(|point| {

@@ -64,7 +64,7 @@ pub fn judged_result(status: &v1::ExperimentStatus) -> v1::ExperimentResult {
 }
 
 /// What speaks against shipping the variant. Empty if nothing does.
-pub fn caution(cx: &Context, result: &v1::ExperimentResult, variant: &str) -> Markup {
+pub fn caution(cx: &Context, result: &v1::ExperimentResult, variant: &str) -> Html {
     let variant = &cx.variant_name(variant);
     html! {
         @if let Some(caution) = format::caution(&cx.names.in_result(result), variant) {
@@ -79,7 +79,7 @@ pub fn caution(cx: &Context, result: &v1::ExperimentResult, variant: &str) -> Ma
 }
 
 /// The cautions for the variants that a pending change ships.
-pub async fn cautions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup> {
+pub async fn cautions(cx: &Context, change: &v1::ChangeRequest) -> Result<Html> {
     let mut all = Vec::new();
     for step in change
         .operations
@@ -106,7 +106,7 @@ pub async fn cautions(cx: &Context, change: &v1::ChangeRequest) -> Result<Markup
     })
 }
 
-pub fn notice(point: &Point) -> Markup {
+pub fn notice(point: &Point) -> Html {
     let tone = if point.open {
         Tone::Warning
     } else {
@@ -115,7 +115,7 @@ pub fn notice(point: &Point) -> Markup {
     html! { p.banner.(tone) { span { (sentence(point)) } } }
 }
 
-pub fn sentence(point: &Point) -> Markup {
+pub fn sentence(point: &Point) -> Html {
     html! { (ui::prose(&text::sentence(&point.text))) "." }
 }
 
@@ -130,7 +130,7 @@ pub fn dialog(
     experiment: &v1::Experiment,
     result: &v1::ExperimentResult,
     check: &v1::ExperimentCheck,
-) -> Markup {
+) -> Html {
     let winner = result
         .variants
         .iter()
@@ -173,7 +173,7 @@ fn description(
     result: &v1::ExperimentResult,
     check: &v1::ExperimentCheck,
     variant: &str,
-) -> Markup {
+) -> Html {
     let is_control = experiment
         .arms
         .first()
@@ -197,7 +197,7 @@ fn description(
         @if is_control {
             p { "This is the control, so the variants under test reach nobody any more." }
         }
-        @if let Some(row) = measured.filter(|_| caution.0.is_empty()) {
+        @if let Some(row) = measured.filter(|_| ui::is_blank(&caution)) {
             p {
                 (ui::reading(row.reading)) " " (cx.metric_name(&experiment.primary_metric)) " changed by "
                 (row.lift) " (" (row.interval) ")."
@@ -219,7 +219,7 @@ pub fn is_model_shipped(experiment: &v1::Experiment) -> bool {
 }
 
 /// What shipping a contextual bandit's model means. Empty for other experiments.
-pub fn model_note(experiment: &v1::Experiment) -> Markup {
+pub fn model_note(experiment: &v1::Experiment) -> Html {
     html! {
         @if let Some(bandit) = experiment.bandit.as_ref().filter(|bandit| bandit.is_contextual()) {
             p {

@@ -3,7 +3,7 @@
 use crate::pages::changes::submit as change;
 use crate::pages::prelude::*;
 
-pub fn dialogs(cx: &Context, experiment: &v1::Experiment) -> Markup {
+pub fn dialogs(cx: &Context, experiment: &v1::Experiment) -> Html {
     let Some(allocation) = &experiment.allocation else {
         return html! {};
     };

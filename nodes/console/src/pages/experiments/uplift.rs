@@ -28,7 +28,7 @@ pub fn show(
     experiment: &v1::Experiment,
     uplift: &v1::Uplift,
     format: Format<'_>,
-) -> Markup {
+) -> Html {
     let treatments = experiment
         .arms
         .iter()
@@ -76,7 +76,7 @@ pub async fn train(cx: &Context) -> Result<Outcome> {
     cx.save(request, "Training started").await
 }
 
-fn rules(suggested: &[v1::Rule]) -> Markup {
+fn rules(suggested: &[v1::Rule]) -> Html {
     html! {
         ol.bullets {
             @for rule in suggested {
@@ -86,7 +86,7 @@ fn rules(suggested: &[v1::Rule]) -> Markup {
     }
 }
 
-fn target_button(cx: &Context, experiment: &v1::Experiment, suggested: &[v1::Rule]) -> Markup {
+fn target_button(cx: &Context, experiment: &v1::Experiment, suggested: &[v1::Rule]) -> Html {
     let reviewed = v1::Flag {
         rules: suggested.to_vec(),
         ..Default::default()
@@ -222,7 +222,7 @@ fn report(
     report: &v1::UpliftReport,
     objection: Objection,
     format: Format<'_>,
-) -> Markup {
+) -> Html {
     let title = if report.heterogeneity {
         "The effect differs between users"
     } else {
@@ -282,7 +282,7 @@ fn report(
     }
 }
 
-fn groups(heading: &str, groups: &[v1::UpliftSegment], format: Format<'_>) -> Markup {
+fn groups(heading: &str, groups: &[v1::UpliftSegment], format: Format<'_>) -> Html {
     let effects = groups.iter().flat_map(|group| bounds(group.effect));
     let axis = chart::Axis::of_differences(effects, format);
     let rows = groups.iter().map(|group| {

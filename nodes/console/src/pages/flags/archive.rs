@@ -3,7 +3,7 @@
 use super::bulk;
 use crate::pages::prelude::*;
 
-pub fn button(cx: &Context, flag: &v1::Flag, style: &str) -> Markup {
+pub fn button(cx: &Context, flag: &v1::Flag, style: &str) -> Html {
     html! {
         @if !flag.archived {
             (link(cx, flag, "archive", "Archive flag", style))
@@ -11,16 +11,16 @@ pub fn button(cx: &Context, flag: &v1::Flag, style: &str) -> Markup {
     }
 }
 
-pub fn restore_button(cx: &Context, flag: &v1::Flag) -> Markup {
+pub fn restore_button(cx: &Context, flag: &v1::Flag) -> Html {
     link(cx, flag, "restore", "Restore", "primary")
 }
 
 /// For a row of the list.
-pub fn restore_link(cx: &Context, flag: &v1::Flag) -> Markup {
+pub fn restore_link(cx: &Context, flag: &v1::Flag) -> Html {
     link(cx, flag, "restore", "Restore", "quiet")
 }
 
-fn link(cx: &Context, flag: &v1::Flag, action: &str, label: &str, style: &str) -> Markup {
+fn link(cx: &Context, flag: &v1::Flag, action: &str, label: &str, style: &str) -> Html {
     html! {
         @if cx.may_request(&cx.environment) {
             a.button.(style) data-sheet href=(bulk::url(cx, action, key_of(&flag.name))) { (label) }

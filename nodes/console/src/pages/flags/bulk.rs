@@ -132,7 +132,7 @@ pub fn url(cx: &Context, action: &str, key: &str) -> String {
     cx.url_with("bulk/flags", &[("do", action), (SELECTED, key)])
 }
 
-fn review(cx: &Context, task: &Task, plans: &Plans) -> Markup {
+fn review(cx: &Context, task: &Task, plans: &Plans) -> Html {
     let can_apply = plans.ready().next().is_some();
     let has_uncounted_clients = plans.ready().any(|(_, ready)| ready.has_uncounted_clients);
     let names = ui::first(&task.keys, NAMED_MAX, |key| html! { (ui::chip(key)) " " });
@@ -166,7 +166,7 @@ fn review(cx: &Context, task: &Task, plans: &Plans) -> Markup {
     })
 }
 
-fn confirmation(cx: &Context, task: &Task, plans: &Plans) -> Markup {
+fn confirmation(cx: &Context, task: &Task, plans: &Plans) -> Html {
     let some_need_approval = plans.ready().any(|(_, ready)| ready.needs_approval);
     let all_need_approval = plans.ready().all(|(_, ready)| ready.needs_approval);
     let label = if all_need_approval {

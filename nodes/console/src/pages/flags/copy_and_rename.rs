@@ -9,7 +9,7 @@ use crate::pages::changes::submit::Change;
 use crate::pages::changes::{self};
 use crate::pages::prelude::*;
 
-pub fn show(cx: &Context, flag: &v1::Flag) -> Markup {
+pub fn show(cx: &Context, flag: &v1::Flag) -> Html {
     html! {
         @if !flag.archived && cx.may_request(&cx.environment) {
             (card("Copy and rename", html! {

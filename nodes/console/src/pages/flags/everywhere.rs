@@ -107,7 +107,7 @@ impl Plans {
     }
 
     /// A row for each environment, with a checkbox where the edit can be made.
-    pub fn list(&self, cx: &Context) -> Markup {
+    pub fn list(&self, cx: &Context) -> Html {
         html! {
             fieldset.stack.places aria-label="Environments" {
                 @for (environment, plan) in &self.all {
@@ -123,7 +123,7 @@ impl Plans {
         }
     }
 
-    fn ready_row(&self, cx: &Context, environment: &str, ready: &Ready) -> Markup {
+    fn ready_row(&self, cx: &Context, environment: &str, ready: &Ready) -> Html {
         let is_unexpected = ready.needs_consent() && environment != cx.environment;
         let was_listed = cx.form.all(SHOWN).iter().any(|shown| {
             shown
@@ -160,7 +160,7 @@ impl Plans {
         }
     }
 
-    fn blocked_row(&self, environment: &str, fate: &Fate) -> Markup {
+    fn blocked_row(&self, environment: &str, fate: &Fate) -> Html {
         let refusal = match fate {
             Fate::Refused(reason) => Some(reason),
             _ => None,
@@ -327,7 +327,7 @@ impl Answer {
     }
 
     /// `done` is as "Archived".
-    pub fn table(&self, done: &str) -> Markup {
+    pub fn table(&self, done: &str) -> Html {
         let rows = self.fates.iter().map(|(environment, fate)| {
             let (tone, result) = match fate {
                 Fate::Done => (Tone::Good, done),

@@ -60,7 +60,7 @@ pub fn prerequisites(form: &Form) -> Result<Vec<v1::Prerequisite>> {
     .collect()
 }
 
-pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let (mut forced, mut required): (Vec<_>, Vec<_>);
     if cx.is_editing() {
         forced = pairs(&cx.form, "forced_variant", "forced").collect();
@@ -164,7 +164,7 @@ pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     })
 }
 
-fn overrides_line(flag: &v1::Flag, forced: &BTreeMap<String, String>) -> Markup {
+fn overrides_line(flag: &v1::Flag, forced: &BTreeMap<String, String>) -> Html {
     let named: Vec<&str> = forced.keys().take(NAMED_MAX).map(String::as_str).collect();
     let who = html! {
         strong { (text::plural(forced.len() as u64, "named user")) }
@@ -189,7 +189,7 @@ fn overrides_line(flag: &v1::Flag, forced: &BTreeMap<String, String>) -> Markup 
     sentences::line("", who, gets)
 }
 
-fn prerequisites_line(flag: &v1::Flag, required: &[(String, String)]) -> Markup {
+fn prerequisites_line(flag: &v1::Flag, required: &[(String, String)]) -> Html {
     let who = html! {
         @for (index, (key, variants)) in required.iter().enumerate() {
             @if index == 0 {
@@ -203,7 +203,7 @@ fn prerequisites_line(flag: &v1::Flag, required: &[(String, String)]) -> Markup 
     sentences::line("", who, sentences::variant(flag, flag.default_variant()))
 }
 
-pub fn buttons(cx: &Context, flag: &v1::Flag) -> Markup {
+pub fn buttons(cx: &Context, flag: &v1::Flag) -> Html {
     let has_overrides = if cx.is_editing() {
         cx.form.get("forced").is_some()
     } else {

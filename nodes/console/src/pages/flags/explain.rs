@@ -10,7 +10,7 @@ use crate::pages::segments;
 
 const RULES_MAX: usize = 5;
 
-pub fn show(cx: &Context) -> Markup {
+pub fn show(cx: &Context) -> Html {
     card("Why does this user get this?", cx.post(html! {
         (cx.field("user", "User key").example("user-1"))
         (cx.field("attributes", "Attributes").example("country = DE").hint("One on each line, or a JSON object. A test records no exposure.").area())

@@ -10,7 +10,7 @@ use crate::pages::prelude::*;
 
 const REQUESTS_MAX: usize = 100;
 
-pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let request = v1::ListFlagVersionsRequest {
         name: cx.resource(),
         ..Default::default()
@@ -89,7 +89,7 @@ fn entry(
     causes: &Causes,
     version: &v1::FlagVersionRecord,
     older: &[v1::FlagVersionRecord],
-) -> Markup {
+) -> Html {
     let before = older.iter().find_map(|older| older.definition.as_ref());
 
     // Below feature level 10, only the flag has the kill switch's reason, and only while it is on.
@@ -177,7 +177,7 @@ fn event(version: &v1::FlagVersionRecord, older: &[v1::FlagVersionRecord]) -> St
     label.to_owned()
 }
 
-fn restore(cx: &Context, flag: &v1::Flag, version: &v1::FlagVersionRecord) -> Markup {
+fn restore(cx: &Context, flag: &v1::Flag, version: &v1::FlagVersionRecord) -> Html {
     let definition = version
         .definition
         .as_ref()

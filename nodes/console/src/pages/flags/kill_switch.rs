@@ -23,7 +23,7 @@ fn is_on(flag: &v1::Flag) -> bool {
 }
 
 /// For a stopped flag, and for what waits with it. Without the trip, the badge names both causes.
-pub fn badge(trip: Option<&v1::Trip>) -> Markup {
+pub fn badge(trip: Option<&v1::Trip>) -> Html {
     let label = match trip {
         Some(trip) if is_used(trip) => "Kill switch on",
         Some(_) => "Rolled back",
@@ -33,7 +33,7 @@ pub fn badge(trip: Option<&v1::Trip>) -> Markup {
 }
 
 /// As [`badge`], for a page that has not read the flag.
-pub async fn badge_of(cx: &Context, environment: &str, key: &str) -> Result<Markup> {
+pub async fn badge_of(cx: &Context, environment: &str, key: &str) -> Result<Html> {
     let name = resource_names::resource(environment, "flags", key);
     let flag = cx.optional(v1::GetFlagRequest { name }).await?;
     Ok(badge(flag.and_then(|flag| flag.trip).as_ref()))
@@ -65,7 +65,7 @@ pub async fn undo(cx: &Context) -> Result<Outcome> {
 }
 
 /// With the warnings of its review. If the caller cannot have one, the node is asked when they press the button.
-pub async fn reviewed_undo_button(cx: &Context, flag: &v1::Flag) -> Markup {
+pub async fn reviewed_undo_button(cx: &Context, flag: &v1::Flag) -> Html {
     undo_dialog(cx, flag, "primary", undo_warnings(cx, flag).await)
 }
 
@@ -79,16 +79,11 @@ async fn undo_warnings(cx: &Context, flag: &v1::Flag) -> Option<Vec<String>> {
 }
 
 /// For a list, which does not review the undo of each of its flags.
-pub fn undo_button(cx: &Context, flag: &v1::Flag, style: &str) -> Markup {
+pub fn undo_button(cx: &Context, flag: &v1::Flag, style: &str) -> Html {
     undo_dialog(cx, flag, style, None)
 }
 
-fn undo_dialog(
-    cx: &Context,
-    flag: &v1::Flag,
-    style: &str,
-    warnings: Option<Vec<String>>,
-) -> Markup {
+fn undo_dialog(cx: &Context, flag: &v1::Flag, style: &str, warnings: Option<Vec<String>>) -> Html {
     let may_only_request = !cx.may(Role::Operate)
         && cx.may(Role::Member)
         && cx.may_request(&cx.environment)
@@ -142,7 +137,7 @@ async fn has_campaign(cx: &Context) -> Result<bool> {
 }
 
 /// The dialog is part of every flag's page, so it does not rehearse the write.
-pub async fn button(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn button(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     if !cx.may(Role::Operate) && !cx.may(Role::Member) {
         return Ok(html! {});
     }
@@ -179,7 +174,7 @@ pub async fn button(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 }
 
 /// Why a flag serves its safe variant, and who decided so.
-pub async fn reason(cx: &Context, trip: &v1::Trip) -> Result<Markup> {
+pub async fn reason(cx: &Context, trip: &v1::Trip) -> Result<Html> {
     let decision = match trip.decision.as_str() {
         "" => None,
         name => {
@@ -208,7 +203,7 @@ pub async fn reason(cx: &Context, trip: &v1::Trip) -> Result<Markup> {
     })
 }
 
-pub async fn banner(cx: &Context, flag: &v1::Flag, trip: &v1::Trip) -> Result<Markup> {
+pub async fn banner(cx: &Context, flag: &v1::Flag, trip: &v1::Trip) -> Result<Html> {
     let title = format!(
         "This flag serves only its safe variant, {}",
         flag.safe_variant()
@@ -220,7 +215,7 @@ pub async fn banner(cx: &Context, flag: &v1::Flag, trip: &v1::Trip) -> Result<Ma
     Ok(ui::banner(Tone::Bad, &title, content))
 }
 
-async fn reach(cx: &Context, flag: &v1::Flag) -> Markup {
+async fn reach(cx: &Context, flag: &v1::Flag) -> Html {
     use featureops_text::reach;
     match cx
         .read(v1::GetTripReachRequest {

@@ -151,7 +151,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
-fn empty(cx: &Context) -> Markup {
+fn empty(cx: &Context) -> Html {
     if ["q", "owner", "tag", "skip"]
         .iter()
         .all(|name| cx.form.raw(name).is_empty())
@@ -171,7 +171,7 @@ fn empty(cx: &Context) -> Markup {
 }
 
 /// The table, in the form that acts on its selected rows.
-async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result<Markup> {
+async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result<Html> {
     let schedules = changes::schedules(cx, "").await?;
     let requests = changes::pending(cx, "").await?;
     let environments = crate::pages::environments::shown(cx, ENVIRONMENTS_MAX);
@@ -234,7 +234,7 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
     })
 }
 
-fn name(cx: &Context, flag: &v1::Flag, may_select: bool) -> Markup {
+fn name(cx: &Context, flag: &v1::Flag, may_select: bool) -> Html {
     let key = key_of(&flag.name);
     html! {
         div.selectable {
@@ -258,7 +258,7 @@ fn name(cx: &Context, flag: &v1::Flag, may_select: bool) -> Markup {
 }
 
 /// A summary has no status for an environment that lacks the flag, or has archived it.
-async fn without_status(cx: &Context, environment: &str, flag: &v1::Flag) -> Result<Markup> {
+async fn without_status(cx: &Context, environment: &str, flag: &v1::Flag) -> Result<Html> {
     if environment == cx.environment {
         return Ok(html! {
             div.status {
@@ -287,7 +287,7 @@ async fn state(
     environment: &str,
     flag: &v1::Flag,
     summary: &Summary,
-) -> Result<Markup> {
+) -> Result<Html> {
     let key = key_of(&flag.name);
     let is_here = environment == cx.environment;
     let Some(status) = summary.statuses.get(environment) else {
@@ -320,7 +320,7 @@ async fn state(
     })
 }
 
-fn owner(flag: &v1::Flag) -> Markup {
+fn owner(flag: &v1::Flag) -> Html {
     html! {
         (flag.owner)
         @if !flag.team.is_empty() {
@@ -329,7 +329,7 @@ fn owner(flag: &v1::Flag) -> Markup {
     }
 }
 
-fn usage(cx: &Context, summary: &Summary) -> Markup {
+fn usage(cx: &Context, summary: &Summary) -> Html {
     html! {
         @match &summary.usage {
             None => (text::MISSING),
@@ -344,7 +344,7 @@ fn usage(cx: &Context, summary: &Summary) -> Markup {
     }
 }
 
-fn pager(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Markup {
+fn pager(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Html {
     if !cx.page_token().is_empty() {
         return cx.pager(&found.next_page_token);
     }
@@ -376,7 +376,7 @@ fn pager(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Markup {
 }
 
 /// What users get who match no rule's conditions, and how many rules serve others.
-pub fn serving(cx: &Context, flag: &v1::Flag) -> Markup {
+pub fn serving(cx: &Context, flag: &v1::Flag) -> Html {
     let serving = Serving::of(flag, cx.now_ms);
     let mut audiences = serving.audiences();
     let (_, shares) = audiences.pop().unwrap_or_default();

@@ -108,7 +108,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     })
 }
 
-fn tabs(cx: &Context) -> Markup {
+fn tabs(cx: &Context) -> Html {
     let view = cx.segment(2);
     let is_monitoring = MONITORING.iter().any(|(path, _)| *path == view);
     let tab = if is_monitoring { "usage" } else { view };
@@ -189,7 +189,7 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
     }
 }
 
-pub fn status(cx: &Context, flag: &v1::Flag) -> Markup {
+pub fn status(cx: &Context, flag: &v1::Flag) -> Html {
     if flag.trip.is_some() && !flag.archived {
         return kill_switch::badge(flag.trip.as_ref());
     }
@@ -216,14 +216,14 @@ fn is_unclear_share(flag: &v1::Flag, status: &v1::FlagStatus) -> bool {
 }
 
 /// `served` is the variant that everyone gets, where the status would not tell it.
-pub fn served_badge(status: &v1::FlagStatus, served: Option<&String>) -> Markup {
+pub fn served_badge(status: &v1::FlagStatus, served: Option<&String>) -> Html {
     served.map_or_else(
         || badge(status),
         |variant| ui::badge(Tone::Info, &format!("Serves {variant}")),
     )
 }
 
-pub fn badge(status: &v1::FlagStatus) -> Markup {
+pub fn badge(status: &v1::FlagStatus) -> Html {
     use v1::flag_status::Kind;
     let tone = match status.kind() {
         Kind::Off | Kind::Archived | Kind::Unspecified => Tone::Neutral,
@@ -235,7 +235,7 @@ pub fn badge(status: &v1::FlagStatus) -> Markup {
 }
 
 /// At most one of them is primary.
-async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     if flag.archived {
         return Ok(archive::restore_button(cx, flag));
     }
@@ -255,7 +255,7 @@ async fn actions(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
     })
 }
 
-async fn warnings(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+async fn warnings(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     Ok(html! {
         @if let Some(trip) = &flag.trip {
             (kill_switch::banner(cx, flag, trip).await?)

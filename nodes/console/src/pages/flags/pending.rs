@@ -8,7 +8,7 @@ use crate::pages::prelude::*;
 /// How long a failed schedule or a rejected change stays on its flag's page.
 const FAILURE_SECONDS: i64 = 7 * 86_400;
 
-pub async fn show(cx: &Context) -> Result<Markup> {
+pub async fn show(cx: &Context) -> Result<Html> {
     let requests = changes::pending(cx, cx.key()).await?;
     let request = v1::ListSchedulesRequest {
         flag: cx.key().to_owned(),
@@ -85,7 +85,7 @@ pub async fn show(cx: &Context) -> Result<Markup> {
     })
 }
 
-fn controls(cx: &Context, schedule: &v1::Schedule) -> Markup {
+fn controls(cx: &Context, schedule: &v1::Schedule) -> Html {
     let request = schedule
         .intent
         .as_ref()
@@ -121,7 +121,7 @@ fn controls(cx: &Context, schedule: &v1::Schedule) -> Markup {
 }
 
 /// Says so if the flag's latest change was rejected in the last days.
-async fn rejection(cx: &Context) -> Result<Markup> {
+async fn rejection(cx: &Context) -> Result<Html> {
     let request = v1::ListChangesRequest {
         flag: cx.key().to_owned(),
         ..cx.first_page(1)

@@ -7,7 +7,7 @@ use super::rollout;
 use crate::pages::prelude::*;
 use crate::pages::{conditions, experiments};
 
-pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let has_rollouts = cx.caller.feature_level >= levels::ROLLOUTS;
     let way =
         |value, is_chosen, title, detail| ui::option_card("way", value, is_chosen, title, detail);
@@ -37,7 +37,7 @@ pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 }
 
 /// The buttons that end each of the dialog's forms.
-pub fn buttons(confirm: Markup) -> Markup {
+pub fn buttons(confirm: Html) -> Html {
     html! {
         div.actions.end {
             button type="button" popovertarget="release" popovertargetaction="hide" { "Cancel" }
@@ -47,7 +47,7 @@ pub fn buttons(confirm: Markup) -> Markup {
 }
 
 /// Advanced submits the form, so that the full form opens with its input. Enter presses a form's first button, so Advanced is last.
-pub fn experiment_buttons(start: Markup) -> Markup {
+pub fn experiment_buttons(start: Html) -> Html {
     buttons(html! {
         (start)
         button.link.leading name="more" value="1" formnovalidate {
@@ -57,7 +57,7 @@ pub fn experiment_buttons(start: Markup) -> Markup {
 }
 
 /// Nothing if only one variant can be meant.
-pub fn variant_field(cx: &Context, flag: &v1::Flag, name: &str) -> Markup {
+pub fn variant_field(cx: &Context, flag: &v1::Flag, name: &str) -> Html {
     let mut variants: Vec<_> = flag
         .variants
         .keys()
@@ -72,7 +72,7 @@ pub fn variant_field(cx: &Context, flag: &v1::Flag, name: &str) -> Markup {
 }
 
 /// The fields that choose who takes part, and what they are split by.
-pub fn audience_fields(cx: &Context, audience: &str, by: &str) -> Markup {
+pub fn audience_fields(cx: &Context, audience: &str, by: &str) -> Html {
     html! {
         fieldset.stack {
             legend { "Only for (leave empty for everyone)" }
@@ -90,7 +90,7 @@ pub fn audience(cx: &Context, field: &str) -> Result<Vec<v1::Condition>> {
     }
 }
 
-fn share_form(cx: &Context, flag: &v1::Flag) -> Markup {
+fn share_form(cx: &Context, flag: &v1::Flag) -> Html {
     html! {
         form.stack data-sheet action={ "/console/flags/" (cx.key()) "/release" } {
             (hidden("env", &cx.environment))

@@ -146,7 +146,7 @@ fn end_choice(end: &v1::Schedule) -> (String, String) {
 }
 
 /// What the review of a form without changes offers.
-fn unchanged_fields(cx: &Context, ends: &[v1::Schedule]) -> Markup {
+fn unchanged_fields(cx: &Context, ends: &[v1::Schedule]) -> Html {
     html! {
         @if ends.is_empty() {
             p.banner.info {
@@ -202,7 +202,7 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
 }
 
 /// The hidden field with the definition that an editor was opened with.
-async fn base_field(cx: &Context, shown: &v1::Flag) -> Result<Markup> {
+async fn base_field(cx: &Context, shown: &v1::Flag) -> Result<Html> {
     if cx.is_editing() {
         return Ok(hidden("base", cx.form.raw("base")));
     }
@@ -227,10 +227,10 @@ async fn base_field(cx: &Context, shown: &v1::Flag) -> Result<Markup> {
 pub async fn editor(
     cx: &Context,
     current: &v1::Flag,
-    fields: Markup,
-    review: Markup,
-    aside: Markup,
-) -> Result<Markup> {
+    fields: Html,
+    review: Html,
+    aside: Html,
+) -> Result<Html> {
     let base = base_field(cx, current).await?;
     let is_editable = cx.may_request(&cx.environment) && !current.archived;
 
@@ -261,7 +261,7 @@ pub async fn editor(
                             (submit("review", "Schedule a return to this state", ""))
                         }
                     }
-                    @if review.0.is_empty() {
+                    @if ui::is_blank(&review) {
                         (aside)
                     } @else {
                         (review)
@@ -273,7 +273,7 @@ pub async fn editor(
 }
 
 /// The review, if one was asked for. Call it before rendering the fields, which show its errors.
-pub async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Markup {
+pub async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Html {
     match cx.action() {
         "review" | "save" if cx.is_editing() => try_panel(cx, current, edit)
             .await
@@ -282,7 +282,7 @@ pub async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Markup {
     }
 }
 
-async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Markup> {
+async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Html> {
     let draft = draft(cx, current, edit)?;
     let Some(operation) = operation(current, draft.value) else {
         if let Some(operation) = restoring(cx, current).await? {

@@ -55,7 +55,7 @@ async fn default_stages(cx: &Context) -> Result<String> {
     Ok(stages_option(&stages).replace(',', ", "))
 }
 
-pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let standing = standing_guardrails(cx).await?;
     let default_stages = default_stages(cx).await?;
     let metrics = metrics::all(cx).await?;
@@ -106,7 +106,7 @@ fn is_stepped_back(rollout: &v1::Rollout) -> bool {
         .is_some_and(|course| course.breach.is_some())
 }
 
-pub fn state_badge(rollout: &v1::Rollout) -> Markup {
+pub fn state_badge(rollout: &v1::Rollout) -> Html {
     match rollout.state() {
         State::RolledBack => {
             kill_switch::badge(rollout.last_rollback.as_ref().or(rollout.undone.as_ref()))
@@ -115,7 +115,7 @@ pub fn state_badge(rollout: &v1::Rollout) -> Markup {
     }
 }
 
-pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Markup {
+pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Html {
     let button = |action: &str, label: &str| cx.post(submit(action, label, ""));
     let awaited = rollout
         .stages
@@ -180,7 +180,7 @@ pub async fn of_flag(cx: &Context, key: &str) -> Result<v1::Rollout> {
 }
 
 /// The stages as a line, with the present one marked.
-pub fn stages(rollout: &v1::Rollout) -> Markup {
+pub fn stages(rollout: &v1::Rollout) -> Html {
     let is_stopped = rollout.state() == State::RolledBack;
     let now = rollout
         .stages
@@ -209,7 +209,7 @@ pub fn stages(rollout: &v1::Rollout) -> Markup {
 }
 
 /// What the rollout waits for, and until when.
-pub fn next_step(rollout: &v1::Rollout) -> Markup {
+pub fn next_step(rollout: &v1::Rollout) -> Html {
     html! {
         @if let Some(status) = &rollout.status {
             (ui::prose(&status.next_step)) "."
@@ -221,7 +221,7 @@ pub fn next_step(rollout: &v1::Rollout) -> Markup {
 }
 
 /// The stages, what they wait for, and the evidence so far.
-pub fn progress(cx: &Context, rollout: &v1::Rollout) -> Markup {
+pub fn progress(cx: &Context, rollout: &v1::Rollout) -> Html {
     let gate = rollout
         .status
         .iter()
@@ -282,7 +282,7 @@ pub fn progress(cx: &Context, rollout: &v1::Rollout) -> Markup {
 }
 
 /// Nothing unless the flag has a rollout that has not ended.
-pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     if flag.rollout_basis_points.is_none() {
         return Ok(html! {});
     }

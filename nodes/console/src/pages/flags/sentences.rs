@@ -9,11 +9,11 @@ use crate::pages::prelude::*;
 const VALUES_MAX: usize = 8;
 
 /// One line of the targeting list.
-pub fn line(mark: impl maud::Render, who: Markup, gets: Markup) -> Markup {
+pub fn line(mark: impl maud::ToHtml, who: Html, gets: Html) -> Html {
     html! { span.order { (mark) } span.who { (who) } span.gets { (gets) } }
 }
 
-pub fn audience(conditions: &[v1::Condition]) -> Markup {
+pub fn audience(conditions: &[v1::Condition]) -> Html {
     let phrase = |condition: &v1::Condition| {
         let values = condition.values.iter().take(VALUES_MAX).cloned().collect();
         let shown = words::conditions(&[v1::Condition {
@@ -43,7 +43,7 @@ pub fn audience(conditions: &[v1::Condition]) -> Markup {
 }
 
 /// A variant, in the colour that it has throughout the flag's page.
-pub fn variant(flag: &v1::Flag, name: &str) -> Markup {
+pub fn variant(flag: &v1::Flag, name: &str) -> Html {
     html! {
         @if name.is_empty() {
             (words::CODE_DEFAULT)
@@ -63,7 +63,7 @@ fn colour(flag: &v1::Flag, name: &str) -> usize {
         .map_or(0, |at| at + 1)
 }
 
-pub fn split<'a>(flag: &v1::Flag, parts: impl Iterator<Item = (&'a str, u32)>) -> Markup {
+pub fn split<'a>(flag: &v1::Flag, parts: impl Iterator<Item = (&'a str, u32)>) -> Html {
     let named: Vec<_> = parts
         .map(|(name, weight)| (colour(flag, name), names::of_variant(flag, name), weight))
         .collect();
@@ -74,7 +74,7 @@ pub fn split<'a>(flag: &v1::Flag, parts: impl Iterator<Item = (&'a str, u32)>) -
     chart::coloured_split(&parts)
 }
 
-pub fn served(flag: &v1::Flag, rule: &v1::Rule, now_ms: i64) -> Markup {
+pub fn served(flag: &v1::Flag, rule: &v1::Rule, now_ms: i64) -> Html {
     html! {
         @match &rule.serve {
             Some(Serve::Variant(name)) => (variant(flag, name)),

@@ -123,7 +123,7 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
     Ok(edited)
 }
 
-pub fn display_name_field(cx: &Context, initial: &str) -> Markup {
+pub fn display_name_field(cx: &Context, initial: &str) -> Html {
     let field = cx
         .field("display_name", "Display name")
         .initial(initial)
@@ -137,7 +137,7 @@ pub fn display_name_field(cx: &Context, initial: &str) -> Markup {
 }
 
 /// The checkbox for `for_clients`.
-pub fn client_field(cx: &Context, is_set: bool) -> Markup {
+pub fn client_field(cx: &Context, is_set: bool) -> Html {
     html! {
         @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
             (cx.checkbox("client", "yes", "Browsers and apps may see this flag", is_set))
@@ -145,7 +145,7 @@ pub fn client_field(cx: &Context, is_set: bool) -> Markup {
     }
 }
 
-pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let review = review::panel(cx, flag, edit).await;
     let editor = review::editor(cx, flag, fields(cx, flag), review, html! {}).await?;
     let levels = flag.autonomy.unwrap_or_default();
@@ -208,7 +208,7 @@ async fn plans(cx: &Context) -> Option<Plans> {
 }
 
 /// The part of the review in which the user chooses where else the labels change.
-pub async fn other_environments(cx: &Context) -> Markup {
+pub async fn other_environments(cx: &Context) -> Html {
     html! {
         @if let Some(plans) = plans(cx).await {
             p { "The edited labels also change in the environments that stay ticked:" }
@@ -239,7 +239,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     Ok(outcome)
 }
 
-fn fields(cx: &Context, flag: &v1::Flag) -> Markup {
+fn fields(cx: &Context, flag: &v1::Flag) -> Html {
     let stored = flag
         .variants
         .iter()

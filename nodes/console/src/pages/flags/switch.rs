@@ -40,12 +40,12 @@ fn url(environment: &str, key: &str, to: &str) -> String {
 }
 
 /// The switch of a flag that has been read in this environment.
-pub fn toggle(cx: &Context, environment: &str, flag: &v1::Flag) -> Markup {
+pub fn toggle(cx: &Context, environment: &str, flag: &v1::Flag) -> Html {
     toggle_at(cx, environment, flag, position(cx, flag))
 }
 
 /// For an environment of which only the status is known. `flag` gives the key and the team.
-pub fn toggle_at(cx: &Context, environment: &str, flag: &v1::Flag, kind: Kind) -> Markup {
+pub fn toggle_at(cx: &Context, environment: &str, flag: &v1::Flag, kind: Kind) -> Html {
     let key = key_of(&flag.name);
     let to = direction(kind);
     let is_on = to == Some("off");
@@ -59,7 +59,7 @@ pub fn toggle_at(cx: &Context, environment: &str, flag: &v1::Flag, kind: Kind) -
 }
 
 /// The only place where a flag's page shows its state: a tile for each environment, with its switch.
-pub async fn environments(cx: &Context) -> Result<Markup> {
+pub async fn environments(cx: &Context) -> Result<Html> {
     let mut tiles = Vec::new();
     for id in crate::pages::environments::shown(cx, TILES_MAX) {
         let name = resource_names::resource(id, "flags", cx.key());
@@ -83,7 +83,7 @@ pub async fn environments(cx: &Context) -> Result<Markup> {
     })
 }
 
-fn tile(cx: &Context, environment: &str, flag: Option<&v1::Flag>) -> Markup {
+fn tile(cx: &Context, environment: &str, flag: Option<&v1::Flag>) -> Html {
     let is_current = (environment == cx.environment).then_some("true");
     html! {
         div.tile {
@@ -148,7 +148,7 @@ fn change(cx: &Context, edit: Edit) -> Result<Change> {
     Change::new(cx, [Operation::EditFlag(request)])
 }
 
-async fn review(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+async fn review(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let conditions = super::release::audience(cx, "audience")?;
     let audience = if conditions.is_empty() {
         String::new()

@@ -51,7 +51,7 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
     Ok(edited)
 }
 
-pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
+pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let (mut rules, enabled, has_logic) = if cx.is_editing() {
         (
             RuleForm::read_all(&cx.form),
@@ -112,7 +112,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Markup> {
 }
 
 /// A line that opens to show its fields. They are submitted also while it is closed.
-pub fn editable(cx: &Context, is_open: bool, line: Markup, fields: Markup) -> Markup {
+pub fn editable(cx: &Context, is_open: bool, line: Html, fields: Html) -> Html {
     html! {
         details.rule open[is_open] {
             summary.rule-line {
@@ -148,9 +148,9 @@ fn rule_line(
     flag: &v1::Flag,
     form: &RuleForm,
     index: usize,
-    fields: Markup,
+    fields: Html,
     is_reached: bool,
-) -> Markup {
+) -> Html {
     let rule = form.parse(index).ok();
     let stored = flag
         .rules
@@ -194,7 +194,7 @@ fn rule_line(
 }
 
 /// What a rule serves that does not apply to held-out users. `None` for any other rule.
-fn with_holdouts(cx: &Context, flag: &v1::Flag, rule: &v1::Rule) -> Option<Markup> {
+fn with_holdouts(cx: &Context, flag: &v1::Flag, rule: &v1::Rule) -> Option<Html> {
     let is_held = |held: &v1::HeldVariant| held.shipped_rules.contains(&rule.id);
     if !flag.held_variants.iter().any(is_held) {
         return None;
@@ -228,7 +228,7 @@ fn with_holdouts(cx: &Context, flag: &v1::Flag, rule: &v1::Rule) -> Option<Marku
     })
 }
 
-fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Markup {
+fn everyone_else(cx: &Context, flag: &v1::Flag, rules: &[RuleForm]) -> Html {
     let default = if cx.is_editing() {
         cx.form.raw("default")
     } else {
@@ -410,7 +410,7 @@ fn rule_fields(
     rule: &RuleForm,
     index: usize,
     total: usize,
-) -> Markup {
+) -> Html {
     let name = |field: &str| format!("{}.{field}", prefix(index));
     let variants = flag.variants.keys().map(|variant| {
         (
@@ -454,7 +454,7 @@ fn rule_fields(
 }
 
 /// The settings that most rules do without.
-fn rare_fields(cx: &Context, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Markup {
+fn rare_fields(cx: &Context, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Html {
     let has_names = cx.caller.feature_level >= levels::STRICT_APPROVAL;
     let example = if is_numbered(&rule.id) {
         "Optional"
@@ -480,7 +480,7 @@ fn rare_fields(cx: &Context, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> 
 }
 
 /// A box for each variant, and their total.
-fn share_fields(cx: &Context, flag: &v1::Flag, rule: &RuleForm, index: usize) -> Markup {
+fn share_fields(cx: &Context, flag: &v1::Flag, rule: &RuleForm, index: usize) -> Html {
     let name = |field: &str| format!("{}.{field}", prefix(index));
     let error = cx.error_of(&shares_field(index));
     let can_split_by = cx.caller.feature_level >= levels::STRICT_APPROVAL;
@@ -522,7 +522,7 @@ fn share_fields(cx: &Context, flag: &v1::Flag, rule: &RuleForm, index: usize) ->
     }
 }
 
-fn ramp_fields(flag: &v1::Flag, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Markup {
+fn ramp_fields(flag: &v1::Flag, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Html {
     let labels = [
         "Growing variant",
         "The rest get",
@@ -554,7 +554,7 @@ fn ramp_fields(flag: &v1::Flag, rule: &RuleForm, name: &dyn Fn(&str) -> String) 
     }
 }
 
-fn about(cx: &Context, flag: &v1::Flag) -> Markup {
+fn about(cx: &Context, flag: &v1::Flag) -> Html {
     card(
         "About",
         html! {

@@ -6,7 +6,7 @@ use crate::pages::prelude::*;
 
 const DAYS: u32 = 30;
 
-pub async fn show(cx: &Context) -> Result<Markup> {
+pub async fn show(cx: &Context) -> Result<Html> {
     let usage = cx
         .read(v1::GetFlagUsageRequest {
             name: cx.resource(),

@@ -43,7 +43,7 @@ pub fn fields(
     kind: Option<ValueType>,
     initial: impl IntoIterator<Item = (String, String)>,
     hint: &str,
-) -> Markup {
+) -> Html {
     let stored = |(name, value): (String, String)| Row {
         is_meant_empty: !name.is_empty() && value.is_empty(),
         name,
@@ -72,7 +72,7 @@ pub fn fields(
 }
 
 /// The style sheet shows the checkbox only while the row has a name and no value.
-fn row_fields(index: usize, row: &Row, can_be_text: bool) -> Markup {
+fn row_fields(index: usize, row: &Row, can_be_text: bool) -> Html {
     let lines = row.value.lines().count().clamp(1, 12);
     html! {
         div.pair {

@@ -16,7 +16,7 @@ fn is_stale(flag: &v1::StaleAssessment) -> bool {
     matches!(flag.category(), Category::SafeToRemove | Category::Review)
 }
 
-pub async fn show(cx: &Context, flags: u64) -> Result<Option<Markup>> {
+pub async fn show(cx: &Context, flags: u64) -> Result<Option<Html>> {
     if flags > u64::from(ASSESSED_MAX.unsigned_abs()) {
         let request = v1::GetWeeklyStaleReportRequest {
             parent: cx.parent(),
@@ -50,7 +50,7 @@ pub async fn show(cx: &Context, flags: u64) -> Result<Option<Markup>> {
 }
 
 /// The report's first flags, as they stand now.
-async fn of_weekly_report(cx: &Context, report: &v1::StaleReport) -> Result<Option<Markup>> {
+async fn of_weekly_report(cx: &Context, report: &v1::StaleReport) -> Result<Option<Html>> {
     let mut stale = Vec::new();
     let mut reassessed = 0;
     for reported in report.flags.iter().take(REASSESSED_MAX) {
@@ -79,7 +79,7 @@ async fn of_weekly_report(cx: &Context, report: &v1::StaleReport) -> Result<Opti
     Ok(content.or(has_unread.then_some(more)))
 }
 
-async fn entries(cx: &Context, stale: &[v1::StaleAssessment]) -> Result<Vec<Markup>> {
+async fn entries(cx: &Context, stale: &[v1::StaleAssessment]) -> Result<Vec<Html>> {
     let shown = || stale.iter().take(ITEMS_MAX);
     let keys: Vec<&str> = shown().map(|flag| flag.flag.as_str()).collect();
     cx.read_flag_names(keys).await?;

@@ -3,7 +3,7 @@
 use crate::pages::connect;
 use crate::pages::prelude::*;
 
-pub async fn show(cx: &Context, overview: &v1::Overview) -> Result<Option<Markup>> {
+pub async fn show(cx: &Context, overview: &v1::Overview) -> Result<Option<Html>> {
     let has_flags = overview.flags > 0;
     let is_connected = overview.active_experiments > 0 || connect::is_connected(cx).await?;
     if has_flags && is_connected || !cx.may(Role::Edit) {

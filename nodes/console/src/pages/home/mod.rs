@@ -55,7 +55,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             clean_up::show(cx, overview.flags).await?,
         ),
     ];
-    let mut cards: Vec<Markup> = cards
+    let mut cards: Vec<Html> = cards
         .into_iter()
         .filter_map(|(title, content)| Some(card(title, content?)))
         .collect();
@@ -94,7 +94,7 @@ fn summary(cx: &Context, overview: &v1::Overview, is_all_clear: bool) -> String 
 }
 
 /// An item of the inbox. An experiment shows the figures on which a person must decide.
-async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result<Markup> {
+async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result<Html> {
     let Some((_, path)) =
         inbox::place(waiting).filter(|(environment, _)| *environment == cx.environment)
     else {
@@ -156,7 +156,7 @@ async fn waiting_item(cx: &Context, waiting: &Item, shown: &mut Shown) -> Result
     inbox::entry(cx, waiting).await
 }
 
-async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<Option<Markup>> {
+async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<Option<Html>> {
     let mut items = Vec::new();
     for waiting in inbox.items.iter().take(ITEMS_MAX) {
         items.push(waiting_item(cx, waiting, shown).await?);
@@ -192,12 +192,12 @@ async fn waiting(cx: &Context, inbox: &v1::Inbox, shown: &mut Shown) -> Result<O
     Ok(feed(&items, more))
 }
 
-fn item(url: &str, title: &str, detail: impl maud::Render, status: Markup) -> Markup {
+fn item(url: &str, title: &str, detail: impl maud::ToHtml, status: Html) -> Html {
     html! { li { div { a.key href=(url) { (title) } small { (detail) } } div { (status) } } }
 }
 
 /// A card's items, and below them what it leaves out. `None` without items.
-fn feed(items: &[Markup], more: Markup) -> Option<Markup> {
+fn feed(items: &[Html], more: Html) -> Option<Html> {
     let content = html! {
         ul.feed {
             @for item in items {

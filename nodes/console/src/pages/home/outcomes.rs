@@ -16,7 +16,7 @@ pub async fn show(
     cx: &Context,
     experiments: &[v1::Experiment],
     shown: &Shown,
-) -> Result<Option<Markup>> {
+) -> Result<Option<Html>> {
     let is_recent = |time: Option<prost_types::Timestamp>| {
         time.is_some_and(|time| time.seconds > cx.now_ms / 1_000 - DAYS * 86_400)
     };
@@ -110,7 +110,7 @@ fn was_stopped(incident: &v1::Incident) -> bool {
     incident.actions.iter().any(stops)
 }
 
-async fn of_incident(cx: &Context, incident: &v1::Incident) -> Result<Markup> {
+async fn of_incident(cx: &Context, incident: &v1::Incident) -> Result<Html> {
     use featureops_guard::wording;
     cx.read_flag_names(vec![&incident.flag]).await?;
 
@@ -135,7 +135,7 @@ async fn of_incident(cx: &Context, incident: &v1::Incident) -> Result<Markup> {
 }
 
 /// `None` if the experiment neither shipped a variant nor kept a harmful one from users.
-async fn of_experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Option<Markup>> {
+async fn of_experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Option<Html>> {
     cx.read_flag_names(vec![&experiment.flag]).await?;
     let measured = list::result(cx, experiment).await?;
     let result = cx.names.in_result(&measured);

@@ -12,7 +12,7 @@ use crate::pages::prelude::*;
 /// A longer description of who gets a flag is cut to one line.
 const WRAPPED_BYTES_MAX: usize = 160;
 
-pub async fn show(cx: &Context) -> Result<Option<Markup>> {
+pub async fn show(cx: &Context) -> Result<Option<Html>> {
     let request = v1::ListFlagMatchesRequest {
         parent: cx.parent(),
         filter: Filter::PartlyReleased.into(),
@@ -24,7 +24,7 @@ pub async fn show(cx: &Context) -> Result<Option<Markup>> {
     let order = request.order.to_string();
     let found = cx.read(request).await?;
 
-    let items: Vec<Markup> = found.flags.iter().map(|flag| entry(cx, flag)).collect();
+    let items: Vec<Html> = found.flags.iter().map(|flag| entry(cx, flag)).collect();
     let all = cx.url_with(
         "flags",
         &[("filter", &filter), ("sort", &order), ("team", "*")],
@@ -40,7 +40,7 @@ pub async fn show(cx: &Context) -> Result<Option<Markup>> {
     Ok(feed(&items, more))
 }
 
-fn entry(cx: &Context, flag: &v1::Flag) -> Markup {
+fn entry(cx: &Context, flag: &v1::Flag) -> Html {
     let status = Serving::of(flag, cx.now_ms).status();
     let is_share = status.kind() == Kind::Share;
     let reach = if !is_share {

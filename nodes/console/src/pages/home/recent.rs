@@ -44,7 +44,7 @@ const ACTIONS: [(AuditAction, &str); 19] = [
 ];
 
 /// `None` also for a caller who may not read the audit log.
-pub async fn show(cx: &Context) -> Result<Option<Markup>> {
+pub async fn show(cx: &Context) -> Result<Option<Html>> {
     let request = v1::ListAuditRequest {
         environment: cx.environment.clone(),
         actions: ACTIONS.map(|(action, _)| action.to_string()).into(),
@@ -60,7 +60,7 @@ pub async fn show(cx: &Context) -> Result<Option<Markup>> {
         one.position == other.position && one.flags == other.flags && !one.flags.is_empty()
     });
     let is_cut = records.len() > ITEMS_MAX || !listed.next_page_token.is_empty();
-    let items: Vec<Markup> = records
+    let items: Vec<Html> = records
         .iter()
         .take(ITEMS_MAX)
         .map(|record| entry(cx, record))
@@ -78,7 +78,7 @@ pub async fn show(cx: &Context) -> Result<Option<Markup>> {
     Ok(feed(&items, more))
 }
 
-fn entry(cx: &Context, record: &v1::AuditRecord) -> Markup {
+fn entry(cx: &Context, record: &v1::AuditRecord) -> Html {
     let key = key_of(&record.resource);
     let title = match ACTIONS.iter().find(|(action, _)| action.is_in(record)) {
         Some((_, words)) if record.title.is_empty() => format!("{words} {key}"),

@@ -31,7 +31,7 @@ pub async fn show(
     inbox: &v1::Inbox,
     experiments: &[v1::Experiment],
     shown: &Shown,
-) -> Result<Option<Markup>> {
+) -> Result<Option<Html>> {
     let parent = format!("{}/", cx.parent());
 
     // An item that links to the same page, such as a failed schedule, cannot stand for something that goes on.
@@ -62,7 +62,7 @@ pub async fn show(
     Ok(feed(&items, more))
 }
 
-async fn entry(cx: &Context, thing: &UnderWay, experiments: &[v1::Experiment]) -> Result<Markup> {
+async fn entry(cx: &Context, thing: &UnderWay, experiments: &[v1::Experiment]) -> Result<Html> {
     let flag = flag_of(thing);
     cx.read_flag_names(thing.flags.iter().map(String::as_str).collect())
         .await?;
@@ -94,7 +94,7 @@ async fn entry(cx: &Context, thing: &UnderWay, experiments: &[v1::Experiment]) -
 }
 
 /// Why it does not simply progress, as a sentence. Empty if it does.
-fn cause(thing: &UnderWay) -> Markup {
+fn cause(thing: &UnderWay) -> Html {
     let mut sentence = thing.cause.clone();
     if let Some(first) = sentence.get_mut(..1) {
         first.make_ascii_uppercase();
@@ -103,7 +103,7 @@ fn cause(thing: &UnderWay) -> Markup {
     ui::prose(&sentence)
 }
 
-async fn schedule(cx: &Context, thing: &UnderWay) -> Result<Markup> {
+async fn schedule(cx: &Context, thing: &UnderWay) -> Result<Html> {
     let request = v1::GetScheduleRequest {
         name: thing.name.clone(),
     };
@@ -127,7 +127,7 @@ async fn schedule(cx: &Context, thing: &UnderWay) -> Result<Markup> {
     ))
 }
 
-async fn ramp(cx: &Context, thing: &UnderWay) -> Result<Markup> {
+async fn ramp(cx: &Context, thing: &UnderWay) -> Result<Html> {
     let key = flag_of(thing);
     let name = cx.name("flags", key);
     let flag = cx.read(v1::GetFlagRequest { name }).await?;
@@ -140,7 +140,7 @@ async fn ramp(cx: &Context, thing: &UnderWay) -> Result<Markup> {
     ))
 }
 
-async fn rollout(cx: &Context, flag: &str) -> Result<Markup> {
+async fn rollout(cx: &Context, flag: &str) -> Result<Html> {
     let request = v1::GetRolloutRequest {
         name: cx.name("rollouts", flag),
         ..Default::default()
@@ -168,7 +168,7 @@ async fn rollout(cx: &Context, flag: &str) -> Result<Markup> {
     ))
 }
 
-async fn experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Markup> {
+async fn experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Html> {
     let result = cx
         .names
         .in_result(&shipping::result(cx, &experiment.name).await?);
@@ -177,7 +177,7 @@ async fn experiment(cx: &Context, experiment: &v1::Experiment) -> Result<Markup>
 
     let progress = match planned_users(experiment) {
         _ if result.reading() == Reading::Blocked => ui::reading(result.reading()),
-        _ if result.reading() != Reading::Early && !lift.0.is_empty() => lift,
+        _ if result.reading() != Reading::Early && !ui::is_blank(&lift) => lift,
         Some(planned) => chart::meter(
             result.enrolled_users as f64 / planned as f64,
             &format!("of {}", text::plural(planned, "planned user")),

@@ -45,7 +45,7 @@ pub fn show(cx: &Context) -> Page {
     .result_last()
 }
 
-fn columns() -> Markup {
+fn columns() -> Html {
     html! {
         p {
             "Each row is one variant against control, on one metric. Its result needs one of these sets of headings:"
@@ -189,7 +189,7 @@ async fn rehearse(cx: &Context, mut request: v1::ImportMemoryRequest) -> Result<
     Ok(cx.read(request).await?.overlap.unwrap_or_default())
 }
 
-fn review(cx: &Context, sheet: &Sheet, found: &v1::MemoryOverlap) -> Markup {
+fn review(cx: &Context, sheet: &Sheet, found: &v1::MemoryOverlap) -> Html {
     let rows = sheet.entries.iter().take(PREVIEWED_MAX).map(|entry| {
         let lifts = html! {
             @for effect in entry.effects.iter().take(PREVIEWED_MAX) {

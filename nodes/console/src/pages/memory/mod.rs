@@ -11,7 +11,7 @@ use crate::pages::prelude::*;
 const RESULTS_MAX: u32 = 30;
 const EFFECTS_MAX: usize = 5;
 
-fn page(cx: &Context, content: Markup) -> Page {
+fn page(cx: &Context, content: Html) -> Page {
     Page::new("Past results", content)
         .summary("What past experiments found.")
         .tabs(cx.tabs(&[("memory", "Experiments"), ("memory/patterns", "What works")]))
@@ -22,7 +22,7 @@ fn page(cx: &Context, content: Markup) -> Page {
         })
 }
 
-fn nothing_found() -> Markup {
+fn nothing_found() -> Html {
     ui::empty(
         "No past experiments yet",
         "They appear here when they end. You can also import the results of earlier tests.",
@@ -145,7 +145,7 @@ pub async fn search(cx: &Context) -> Result<Page> {
 }
 
 /// Offers search by meaning until this node has the model.
-fn search_by_meaning(cx: &Context, model: &v1::SearchModel) -> Markup {
+fn search_by_meaning(cx: &Context, model: &v1::SearchModel) -> Html {
     let (explanation, button) = match model.state() {
         Progress::Ready | Progress::Configured | Progress::Unspecified => return html! {},
         Progress::Downloading => ("The model is being downloaded. Search again in a minute.".to_owned(), None),
@@ -193,7 +193,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 }
 
 /// An experiment that ran here has the interval and the verdict of its results page. An import has neither.
-fn result(cx: &Context, effect: &v1::MemoryEffect) -> Markup {
+fn result(cx: &Context, effect: &v1::MemoryEffect) -> Html {
     let reading = match effect.variant_reading() {
         v1::experiment_result::Reading::Unspecified => reading_of(&effect.verdict, effect.early),
         _ if effect.secondary => effect.reading(),
@@ -292,7 +292,7 @@ pub async fn patterns(cx: &Context) -> Result<Page> {
     ))
 }
 
-fn groups(cx: &Context, groups: &[v1::MemoryGroup]) -> Markup {
+fn groups(cx: &Context, groups: &[v1::MemoryGroup]) -> Html {
     let axis = chart::Axis::of_lifts(groups.iter().flat_map(|group| bounds(group.improvement)));
     let rows = groups.iter().map(|group| {
         let effect = bounds(group.improvement);

@@ -207,7 +207,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     .summary(summary))
 }
 
-fn definition(cx: &Context, metric: &v1::Metric, known: &Known) -> Markup {
+fn definition(cx: &Context, metric: &v1::Metric, known: &Known) -> Html {
     let mut filter = if cx.is_editing() {
         conditions::read(&cx.form, FILTER)
     } else {
@@ -215,7 +215,7 @@ fn definition(cx: &Context, metric: &v1::Metric, known: &Known) -> Markup {
     };
 
     conditions::rearrange(&mut filter, FILTER, cx.action());
-    let only = |types: &str, content: Markup| {
+    let only = |types: &str, content: Html| {
         html! {
             div.stack data-when="type" data-is=(types) { (content) }
         }

@@ -82,7 +82,7 @@ fn window_label(metric: &v1::Metric) -> String {
 }
 
 /// The fields `metric` and `guardrail`.
-pub async fn choices(cx: &Context) -> Result<Markup> {
+pub async fn choices(cx: &Context) -> Result<Html> {
     let metrics = all(cx).await?;
     let keys = metrics
         .iter()
@@ -99,7 +99,7 @@ pub async fn choices(cx: &Context) -> Result<Markup> {
 }
 
 /// The field `guardrail`, filled in from a draft.
-pub fn guardrail_choices(cx: &Context, metrics: &[v1::Metric], draft: &v1::Experiment) -> Markup {
+pub fn guardrail_choices(cx: &Context, metrics: &[v1::Metric], draft: &v1::Experiment) -> Html {
     let keys = metrics.iter().map(|metric| key_of(&metric.name));
     let guarded = |key: &str| {
         draft

@@ -46,7 +46,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         .live())
 }
 
-fn used_by(cx: &Context, segment: &v1::Segment, most: usize) -> Markup {
+fn used_by(cx: &Context, segment: &v1::Segment, most: usize) -> Html {
     let flags = segment
         .used_by_flags
         .iter()
@@ -139,7 +139,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     .actions(actions))
 }
 
-fn editor(cx: &Context, shown: &amend::SegmentDraft, known: &Known, review: Markup) -> Markup {
+fn editor(cx: &Context, shown: &amend::SegmentDraft, known: &Known, review: Html) -> Html {
     let segment = &shown.segment;
     let is_new = cx.segment(0) == "new";
     let mut groups = if cx.is_editing() {
@@ -214,7 +214,7 @@ fn editor(cx: &Context, shown: &amend::SegmentDraft, known: &Known, review: Mark
         }
         @if cx.may(Role::Edit) {
             div.actions.pending data-until-edited[is_unedited] {
-                (submit("review", "Review changes", if review.0.is_empty() { "primary" } else { "" }))
+                (submit("review", "Review changes", if ui::is_blank(&review) { "primary" } else { "" }))
                 a.button.quiet data-discard href=(cx.url(if is_new { "segments" } else { &cx.path })) { "Discard" }
             }
         }
@@ -332,7 +332,7 @@ async fn check_free(cx: &Context, stored: &v1::Segment, key: &str) -> Result<()>
     Ok(())
 }
 
-async fn review(cx: &Context, stored: &v1::Segment) -> Result<Markup> {
+async fn review(cx: &Context, stored: &v1::Segment) -> Result<Html> {
     let Edit {
         key,
         operations,

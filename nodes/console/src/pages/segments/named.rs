@@ -60,7 +60,7 @@ pub fn count(segment: &v1::Segment) -> String {
     }
 }
 
-pub fn fields(cx: &Context, segment: &v1::Segment) -> Markup {
+pub fn fields(cx: &Context, segment: &v1::Segment) -> Html {
     let keys = find(segment).map(|(_, text)| text).unwrap_or_default();
     card(
         "Named users",

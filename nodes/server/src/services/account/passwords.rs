@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use argon2::password_hash::{PasswordHash, PasswordHasher as _, PasswordVerifier as _, SaltString};
 use argon2::{Algorithm, Argon2, Params, Version};
+use argon2::{PasswordHash, PasswordHasher as _, PasswordVerifier as _};
 use featureops_cluster::environment::Compute;
 use featureops_core::refusal;
 use tokio::sync::{Semaphore, oneshot};
@@ -42,9 +42,10 @@ pub(super) fn weakness(password: &str, person: &str) -> Option<String> {
 /// The hash as a PHC string.
 pub(super) fn hash(password: &str, salt: &[u8; SALT_BYTES]) -> Option<String> {
     let params = Params::new(MEMORY_KIB, PASSES, 1, None).ok()?;
-    let salt = SaltString::encode_b64(salt).ok()?;
     let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
-    let hash = argon2.hash_password(password.as_bytes(), &salt).ok()?;
+    let hash = argon2
+        .hash_password_with_salt(password.as_bytes(), salt)
+        .ok()?;
     Some(hash.to_string())
 }
 

@@ -263,7 +263,8 @@ impl<'a> World<'a> {
 fn run_binary(line: &str) -> Output {
     let beside_tests = || {
         let tests = std::env::current_exe().unwrap();
-        tests.ancestors().nth(2).unwrap().join("featureops")
+        let build = tests.ancestors().find(|path| path.ends_with("build"));
+        build.unwrap().with_file_name("featureops")
     };
     let binary = std::env::var_os("FEATUREOPS_BIN").map_or_else(beside_tests, Into::into);
     let mut command = std::process::Command::new(binary);
