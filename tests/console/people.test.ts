@@ -186,8 +186,11 @@ test("a replaced, a withdrawn and an expired link say that they do not work", as
   const { link } = await node.call("AccountService/InvitePerson", { token: { name: "tokens/cleo" }, validSeconds: 1 });
   await until("the link to expire", async () => !(await fetch(node.url + link)).ok);
   await assertUnusable(node.url + link, /expired/);
-  await admin.go("settings/people");
-  assert.match(await rowOf("cleo").innerText(), /Link expired/);
+  // The list goes by cluster time, which advances in steps behind the node's clock.
+  await until("the list to show the expiry", async () => {
+    await admin.go("settings/people");
+    return /Link expired/.test(await rowOf("cleo").innerText());
+  });
 });
 
 test("an admin resets their own password, and removes a person", async () => {

@@ -9,7 +9,10 @@ import logging
 import zlib
 
 from flag_engine.engine import get_evaluation_result
-from flagsmith.mappers import map_environment_document_to_context
+from flagsmith.mappers import (
+    map_environment_document_to_context,
+    map_environment_document_to_identity_overrides_segments,
+)
 from flipt_client import FliptClient
 from flipt_client.models import ClientOptions, ErrorStrategy
 from growthbook import GrowthBook
@@ -367,6 +370,8 @@ def flagsmith(rng, edit=id):
     export |= {"project": {"segments": segments}, "identity_overrides": overrides}
     edit(export)
     context = map_environment_document_to_context(export)
+    for key, segment in map_environment_document_to_identity_overrides_segments(export).items():
+        context["segments"][f"identity {key}"] = segment
 
     def answers(fields):
         identity = {"identifier": fields["targetingKey"], "traits": others(fields)}
