@@ -74,11 +74,7 @@ pub fn fit(rows: &Array2<f64>, labels: &[bool], cancel: Cancel) -> Result<Linear
     }
 
     let design = Design::new(rows)?;
-
-    // linfa models the larger class, or the first one on a tie.
-    let models_true =
-        2 * positives > count || (2 * positives == count && labels.first() == Some(&true));
-    let scales = design.scales * if models_true { 1.0 } else { -1.0 };
+    let scales = design.scales;
 
     let mut parameters = match warm_start(rows, labels, cancel) {
         Some(start) => {

@@ -40,6 +40,6 @@ pub fn root_cause(error: reqwest::Error) -> String {
 pub fn headers(given: &BTreeMap<String, String>) -> reqwest::header::HeaderMap {
     given
         .iter()
-        .filter_map(|(name, value)| Some((name.parse().ok()?, value.parse().ok()?)))
+        .filter_map(|(name, value)| Some((name.parse().ok()?, value.as_bytes().try_into().ok()?)))
         .collect()
 }

@@ -66,7 +66,8 @@ impl Api {
             .version(Version::HTTP_2)
             .header(header::CONTENT_TYPE, "application/grpc");
         if !self.token.is_empty() {
-            request = request.header(header::AUTHORIZATION, format!("Bearer {}", self.token));
+            let bearer = format!("Bearer {}", self.token);
+            request = request.header(header::AUTHORIZATION, bearer.as_bytes());
         }
         if let Some(which) = confirm {
             request = request.header(CONFIRM, which);

@@ -33,7 +33,7 @@ pub fn page(error: Option<&Status>, markup: Html) -> Response {
 }
 
 pub fn redirect(url: &str) -> Response {
-    (StatusCode::SEE_OTHER, [(header::LOCATION, url)]).into_response()
+    (StatusCode::SEE_OTHER, [(header::LOCATION, url.as_bytes())]).into_response()
 }
 
 pub async fn finish(request: &HeaderMap, response: Response) -> Response {

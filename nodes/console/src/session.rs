@@ -261,10 +261,8 @@ mod tests {
         let (cookie, attributes) = jar.changes[0].to_str().unwrap().split_once(';').unwrap();
         assert!(!cookie.contains("fo_secret") && attributes.contains("Secure; HttpOnly"));
         let open = |secret: &[u8], cookie: &str, now_ms| {
-            let request = HeaderMap::from_iter([(
-                header::COOKIE,
-                format!("city=Köln; {cookie}").parse().unwrap(),
-            )]);
+            let cookies = format!("city=Köln; {cookie}").into_bytes();
+            let request = HeaderMap::from_iter([(header::COOKIE, cookies.try_into().unwrap())]);
 
             let key = Key {
                 id: key.id.clone(),

@@ -32,7 +32,7 @@ fn weights_match_a_fresh_fit() {
         .fit(&data)
         .unwrap();
 
-    let fitted = model.params() * if model.labels().pos.class { 1.0 } else { -1.0 };
+    let fitted = model.params();
     assert!(
         fitted
             .iter()

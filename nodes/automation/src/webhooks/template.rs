@@ -30,7 +30,7 @@ pub fn check_headers(headers: &BTreeMap<String, String>) -> Result<(), String> {
         if RESERVED_HEADERS.contains(&known.as_str()) {
             return Err(format!("{name} is set by featureops; leave it out"));
         }
-        HeaderValue::try_from(value)
+        HeaderValue::from_bytes(value.as_bytes())
             .map_err(|_| format!("the value of {name} must be one line of text"))?;
     }
     Ok(())
@@ -139,6 +139,14 @@ fn replace(mut text: &str, values: &[(&str, String)]) -> Result<String, String> 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_header_may_hold_letters_beyond_ascii() {
+        let given = [("x-office".to_owned(), "Köln".to_owned())].into();
+        assert_eq!(check_headers(&given), Ok(()));
+        let sent = crate::http::headers(&given);
+        assert_eq!(sent["x-office"].as_bytes(), "Köln".as_bytes());
+    }
 
     #[test]
     fn an_events_text_stays_text() {

@@ -170,7 +170,9 @@ pub async fn events(State(host): State<Arc<Host>>, request: Request) -> Response
     let mut query = query(&parts);
     let asked = query.remove("selector");
     let has_heartbeat = query.get("heartbeat").is_some_and(|value| value == "true");
-    if let Some(selector) = asked.and_then(|selector| HeaderValue::try_from(selector).ok()) {
+    if let Some(selector) =
+        asked.and_then(|selector| HeaderValue::from_bytes(selector.as_bytes()).ok())
+    {
         parts.headers.entry(HEADER).or_insert(selector);
     }
     let scope = match host.fronts.scope(&parts.headers, &parts.extensions, "") {
