@@ -119,7 +119,10 @@ test("3. target by country", async () => {
 test("4. add named users", async () => {
   await ada.press("+ Override users");
   await ada.fill({ "Always on": "grace, linus" });
-  await save();
+  await ada.press("Review changes");
+  await ada.see("Named users who get another variant: 2, unless they already get it.");
+  await ada.press("Save changes");
+  await ada.see("Changes saved");
   const served = await Promise.all(["grace", "linus", "ken"].map((targetingKey) => variant("checkout", { targetingKey })));
   assert.deepEqual(served, ["on", "on", "off"]);
 });
@@ -205,12 +208,20 @@ test("10. test what a user gets", async () => {
   await ada.press("Explain");
   await ada.see(`This user gets ${await variant("checkout", { targetingKey: "ken", country: "CA" })}`);
   await ada.see("Rule 1 matches");
+
+  await ada.fill({ "User key": "grace", Attributes: "" });
+  await ada.press("Explain");
+  await ada.see("The user has an override");
+  assert.doesNotMatch(await main.innerText(), /if they have no|may get another variant/);
 });
 
 test("11. find who changed what", async () => {
   await ada.follow("Home");
   const change = cardOf("Recent changes").getByRole("listitem").filter({ hasText: "Create the flag headline" });
   assert.match(await change.innerText(), new RegExp(`By ${ADA}\\s+(just now|.* ago)`));
+
+  await ada.go("activity");
+  await ada.see("together with environment staging");
 
   await visit(ada, "Flags", "search", "History");
   const { versions } = await node.call("FlagService/ListFlagVersions", { name: `${PRODUCTION}/flags/search` });
@@ -301,8 +312,12 @@ test("18. search for a flag", async () => {
   await ada.follow("Flags");
   await main.getByRole("searchbox").fill("head");
   await ada.page.keyboard.press("Enter");
-  await ada.see("1 flag in production");
+  await ada.see("1 matching flag in production");
   assert.deepEqual(await main.getByRole("row").getByRole("link", { name: /^[\w-]+$/ }).allInnerTexts(), ["headline"]);
+
+  await ada.page.locator(".ask [name=text]").fill("headl");
+  await ada.page.keyboard.press("Enter");
+  await ada.page.waitForURL(/flags\/headline/);
 });
 
 test("19. find an unused flag, archive it and restore it", async () => {

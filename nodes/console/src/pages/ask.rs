@@ -89,6 +89,15 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         })
         .await?;
 
+    // A word that is no question was meant as a search.
+    if history.is_empty()
+        && response.kind() == Kind::Clarification
+        && let Some(url) = super::jump::matching(cx, &cx.form.text("text")).await?
+    {
+        let notice = String::new();
+        return Ok(Outcome::Done { url, notice });
+    }
+
     history.push(v1::AskTurn {
         request: cx.form.text("text"),
         response: response.text.clone(),

@@ -30,6 +30,23 @@ pub async fn exact(cx: &Context, key: &str) -> Result<Option<String>> {
     Ok(experiment.map(|_| format!("experiments/{key}")))
 }
 
+/// The page of the one flag that a single word matches, or the list if it matches several.
+pub async fn matching(cx: &Context, word: &str) -> Result<Option<String>> {
+    if word.split_whitespace().count() != 1 {
+        return Ok(None);
+    }
+    let request = v1::ListFlagMatchesRequest {
+        query: word.to_owned(),
+        ..cx.first_page(PAGE_SIZE)
+    };
+
+    Ok(match cx.read(request).await?.flags.as_slice() {
+        [] => None,
+        [only] => Some(cx.url_of("flags", &only.name)),
+        _ => Some(cx.url_with("flags", &[("q", word)])),
+    })
+}
+
 fn experiment_link(cx: &Context, outcome: &v1::ExperimentOutcome) -> Html {
     let entry = outcome.entry.clone().unwrap_or_default();
     let experiment = v1::Experiment {

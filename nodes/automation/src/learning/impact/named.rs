@@ -99,10 +99,13 @@ pub(super) fn note(
     }
 
     let bound = if is_partial { "at least " } else { "" };
-    let doubt = if reads_attributes {
-        ", unless their attributes decide otherwise"
-    } else {
+    let are_overridden = !is_partial && keys.iter().all(|key| after.forced.contains_key(key));
+    let doubt = if !reads_attributes {
         ""
+    } else if are_overridden {
+        ", unless they already get it"
+    } else {
+        ", unless their attributes decide otherwise"
     };
     Ok(Some(format!(
         "Named users who get another variant: {bound}{count}{doubt}."

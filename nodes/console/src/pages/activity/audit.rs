@@ -301,21 +301,26 @@ fn with_reason_apart(detail: &str) -> Option<String> {
     Some(format!("{summary}Reason: {reason}"))
 }
 
-/// A detail is hashed into the log as released versions wrote it, with the API's names of levels and decisions.
+/// A detail is hashed into the log as released versions wrote it, with the API's names of levels and resources.
 fn with_labels(detail: &str) -> String {
     let label = |word: &str| {
         let name = word.trim_end_matches([',', ';', ':']);
-        match (
-            v1::AutonomyLevel::from_str_name(name),
-            name.split_once("/decisions/"),
-        ) {
+        match (v1::AutonomyLevel::from_str_name(name), resource_label(name)) {
             (Some(level), _) => word.replacen(name, text::autonomy(level.into()), 1),
-            (None, Some((_, number))) => word.replacen(name, &format!("decision {number}"), 1),
+            (None, Some(resource)) => word.replacen(name, &resource, 1),
             (None, None) if word == "->" => "to".to_owned(),
             (None, None) => word.to_owned(),
         }
     };
     detail.split(' ').map(label).collect::<Vec<_>>().join(" ")
+}
+
+/// For example, `environments/staging/flags/cart` is "flag cart".
+fn resource_label(name: &str) -> Option<String> {
+    name.strip_prefix(resource_names::ENVIRONMENTS)?;
+    let mut parts = name.rsplit('/');
+    let (key, collection) = (parts.next()?, parts.next()?);
+    Some(format!("{} {key}", collection.strip_suffix('s')?))
 }
 
 pub async fn verify(cx: &Context) -> Result<Outcome> {

@@ -9,6 +9,7 @@ use crate::pages::prelude::*;
 use crate::pages::segments;
 
 const RULES_MAX: usize = 5;
+const OVERRIDE_STEP: &str = "forced";
 
 pub fn show(cx: &Context) -> Html {
     card("Why does this user get this?", cx.post(html! {
@@ -46,18 +47,19 @@ async fn missing_attributes(
         .collect())
 }
 
+fn has_matched(steps: &[v1::ExplainStep], subject: &str) -> bool {
+    steps
+        .iter()
+        .any(|step| step.matched && step.subject == subject)
+}
+
 /// The step that decided, as a sentence. Empty if only the steps can tell.
 fn cause(flag: &v1::Flag, steps: &[v1::ExplainStep], evaluation: &v1::EvaluateResponse) -> String {
-    let has_matched = |subject: &str| {
-        steps
-            .iter()
-            .any(|step| step.matched && step.subject == subject)
-    };
     let rule = flag
         .rules
         .iter()
         .enumerate()
-        .find(|(_, rule)| has_matched(&format!("rule {}", rule.id)));
+        .find(|(_, rule)| has_matched(steps, &format!("rule {}", rule.id)));
 
     match rule {
         _ if !evaluation.error_message.is_empty() => {
@@ -70,7 +72,7 @@ fn cause(flag: &v1::Flag, steps: &[v1::ExplainStep], evaluation: &v1::EvaluateRe
             "The flag is rolled back, so everyone gets its safe variant.".to_owned()
         }
         _ if flag.disabled => "The flag is off.".to_owned(),
-        _ if has_matched("forced") => "The user has an override.".to_owned(),
+        _ if has_matched(steps, OVERRIDE_STEP) => "The user has an override.".to_owned(),
         _ if !flag.prerequisites.is_empty() || !flag.targeting.is_empty() => String::new(),
         Some((index, rule)) => format!("Rule {} matches: {}.", index + 1, words::rule(rule)),
         None if flag.allocation.is_some() => {
@@ -96,19 +98,21 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             name: cx.resource(),
         })
         .await?;
-    let rules_apply = flag.trip.is_none() && !flag.disabled;
+    let request = v1::ExplainRequest {
+        environment: cx.parent(),
+        flag: cx.key().to_owned(),
+        context: Some(context.clone()),
+    };
+    let response = cx.read(request).await?;
+
+    let is_overridden = has_matched(&response.steps, OVERRIDE_STEP);
+    let rules_apply = flag.trip.is_none() && !flag.disabled && !is_overridden;
     let missing = if rules_apply {
         missing_attributes(cx, &flag, &context).await?
     } else {
         Vec::new()
     };
 
-    let request = v1::ExplainRequest {
-        environment: cx.parent(),
-        flag: cx.key().to_owned(),
-        context: Some(context),
-    };
-    let response = cx.read(request).await?;
     let evaluation = response.evaluation.unwrap_or_default();
     let served = evaluation.variant.as_ref().map_or_else(
         || "the fallback value in your code".to_owned(),

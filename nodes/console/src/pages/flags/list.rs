@@ -56,6 +56,13 @@ fn request(cx: &Context) -> v1::ListFlagMatchesRequest {
     }
 }
 
+fn is_narrowed(request: &v1::ListFlagMatchesRequest) -> bool {
+    let texts = [&request.query, &request.owner, &request.tag];
+    request.filter() != Filter::Unspecified
+        || !request.teams.is_empty()
+        || texts.iter().any(|text| !text.is_empty())
+}
+
 /// The list opens on the caller's teams, unless it is a search.
 fn team_choice(cx: &Context) -> &str {
     match cx.form.raw("team") {
@@ -135,10 +142,16 @@ pub async fn show(cx: &Context) -> Result<Page> {
         }
     };
 
+    let noun = if is_narrowed(&request(cx)) {
+        "matching flag"
+    } else {
+        "flag"
+    };
+
     Ok(Page::new("Flags", content)
         .summary(format!(
             "{} in {}",
-            text::plural(found.total, "flag"),
+            text::plural(found.total, noun),
             cx.environment
         ))
         .tabs(cx.filters(&FILTERS.map(|(filter, label)| (filter.into(), label))))
