@@ -66,7 +66,7 @@ test("Home counts the partly released flags that it does not list", async () => 
   assert.match(await cardOf("Recent changes").innerText(), /Create the flag share-1[^]*These are the newest/);
   await tab.check();
   await tab.follow("See all 7");
-  await tab.see("7 flags in production");
+  await tab.see("7 matching flags in production");
 });
 
 test("Home lists a flag to clean up, until someone keeps it", async () => {

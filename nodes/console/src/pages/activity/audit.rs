@@ -319,7 +319,8 @@ fn with_labels(detail: &str) -> String {
 fn resource_label(name: &str) -> Option<String> {
     name.strip_prefix(resource_names::ENVIRONMENTS)?;
     let mut parts = name.rsplit('/');
-    let (key, collection) = (parts.next()?, parts.next()?);
+    let key = parts.next()?;
+    let collection = parts.next()?;
     Some(format!("{} {key}", collection.strip_suffix('s')?))
 }
 
