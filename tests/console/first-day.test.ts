@@ -120,7 +120,7 @@ test("4. add named users", async () => {
   await ada.press("+ Override users");
   await ada.fill({ "Always on": "grace, linus" });
   await ada.press("Review changes");
-  await ada.see("Named users who get another variant: 2, unless they already get it.");
+  await ada.see("Named users who get another variant: 2, or fewer if a rule already gives them that variant.");
   await ada.press("Save changes");
   await ada.see("Changes saved");
   const served = await Promise.all(["grace", "linus", "ken"].map((targetingKey) => variant("checkout", { targetingKey })));

@@ -103,7 +103,7 @@ pub(super) fn note(
     let doubt = if !reads_attributes {
         ""
     } else if are_overridden {
-        ", unless they already get it"
+        ", or fewer if a rule already gives them that variant"
     } else {
         ", unless their attributes decide otherwise"
     };
