@@ -160,6 +160,14 @@ fn the_tests_reuse_every_crate_that_the_binary_has_compiled() {
     );
 }
 
+#[test]
+fn only_the_profiles_say_how_far_c_libraries_are_optimized() {
+    // A level in CFLAGS or CPPFLAGS would reach every C library in every profile, such as the allocator of a release.
+    let config = std::fs::read_to_string(root().join(".cargo/config.toml")).unwrap();
+    let mut words = config.split([' ', '"', '\'']);
+    assert_eq!(words.find(|word| word.starts_with("-O")), None);
+}
+
 fn tracked() -> Vec<PathBuf> {
     let output = Command::new("git")
         .args(["ls-files", "-co", "--exclude-standard"])
