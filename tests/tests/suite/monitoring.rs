@@ -84,6 +84,7 @@ fn standard_variables_are_honoured() {
             .with("FEATUREOPS_PORT_80_TCP_ADDR", "127.0.0.1")
             .with("OTEL_EXPORTER_OTLP_ENDPOINT", collector.endpoint())
             .with("OTEL_EXPORTER_OTLP_PROTOCOL", "http/protobuf")
+            .with("OTEL_EXPORTER_OTLP_HEADERS", "key=a%20b, office=K%C3%B6ln")
             .with("OTEL_SERVICE_NAME", "flags-eu")
             .with("OTEL_BSP_SCHEDULE_DELAY", "50");
 
@@ -134,6 +135,11 @@ fn standard_variables_are_honoured() {
                 .map(|name| attribute(&span.attributes, &format!("feature_flag.{name}")));
             assert_eq!(found, ["banner", "on", "featureops"]);
             assert!(seen.services.contains_key("flags-eu") && seen.instance == "1");
+
+            for (name, value) in [("key", "a b"), ("office", "Köln")] {
+                let sent = Vec::from_iter(seen.span_headers.get_all(name));
+                assert_eq!(sent, [value.as_bytes()]);
+            }
         });
 
         let server = format!("127.0.0.1:{}", site.port);

@@ -4,6 +4,8 @@ use featureops_serving::transport::tls;
 use opentelemetry::KeyValue;
 use opentelemetry_sdk::Resource;
 use opentelemetry_sdk::resource::EnvResourceDetector;
+use percent_encoding::percent_decode_str;
+use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 /// Looks up an environment variable.
@@ -13,6 +15,7 @@ pub(super) type Variables<'a> = &'a dyn Fn(&str) -> Option<String>;
 pub(super) struct Collector {
     pub endpoint: String,
     pub tls: Option<ClientTlsConfig>,
+    pub headers: HeaderMap,
 }
 
 impl Collector {
@@ -62,10 +65,15 @@ impl Collector {
             },
         };
 
+        let headers = setting("HEADERS")
+            .map(|(_, list)| parse_headers(&list))
+            .unwrap_or_default();
+
         if !endpoint.starts_with("https://") {
             return Ok(Some(Self {
                 endpoint,
                 tls: None,
+                headers,
             }));
         }
 
@@ -95,8 +103,22 @@ impl Collector {
         Ok(Some(Self {
             endpoint,
             tls: Some(tls),
+            headers,
         }))
     }
+}
+
+/// Reads a list such as `a=1,b=x%20y`. The exporter reads the same variable, but drops values with letters beyond ASCII.
+fn parse_headers(list: &str) -> HeaderMap {
+    let parse = |entry: &str| {
+        let (name, encoded) = entry.split_once('=')?;
+        let name: HeaderName = name.trim().parse().ok()?;
+        let decoded: Vec<u8> = percent_decode_str(encoded.trim()).collect();
+        let value = HeaderValue::from_bytes(&decoded).ok()?;
+        (!value.is_empty()).then_some((name, value))
+    };
+
+    list.split(',').filter_map(parse).collect()
 }
 
 /// The defaults, overridden by `OTEL_RESOURCE_ATTRIBUTES` and then by `OTEL_SERVICE_NAME`.

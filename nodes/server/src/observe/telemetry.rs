@@ -22,6 +22,7 @@ use opentelemetry::trace::TracerProvider as _;
 use opentelemetry_otlp::{WithExportConfig, WithTonicConfig};
 use opentelemetry_sdk::metrics::SdkMeterProvider;
 use opentelemetry_sdk::trace::SdkTracerProvider;
+use tonic::metadata::MetadataMap;
 use tracing_subscriber::layer::SubscriberExt as _;
 use tracing_subscriber::util::SubscriberInitExt as _;
 use tracing_subscriber::{EnvFilter, Layer as _};
@@ -158,7 +159,9 @@ fn install_with(config: &mut NodeConfig, variables: Variables<'_>) -> Result<Tel
 }
 
 fn send_to<B: WithExportConfig + WithTonicConfig>(builder: B, collector: Collector) -> B {
-    let builder = builder.with_endpoint(collector.endpoint);
+    let builder = builder
+        .with_endpoint(collector.endpoint)
+        .with_metadata(MetadataMap::from_headers(collector.headers));
     match collector.tls {
         Some(tls) => builder.with_tls_config(tls),
         None => builder,

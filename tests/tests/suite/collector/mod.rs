@@ -33,6 +33,8 @@ use tonic::{Request, Response, Status};
 /// What came, all of it.
 #[derive(Debug, Default)]
 pub struct Seen {
+    /// The headers of the last request with spans.
+    pub span_headers: tonic::codegen::http::HeaderMap,
     /// Spans in the order they came.
     pub spans: Vec<Span>,
     /// The last value of each counter, by its name and its labels' values.
@@ -111,6 +113,7 @@ impl TraceService for Takes {
         request: Request<ExportTraceServiceRequest>,
     ) -> Result<Response<ExportTraceServiceResponse>, Status> {
         let mut seen = self.0.lock().unwrap();
+        seen.span_headers = request.metadata().clone().into_headers();
         for of_resource in request.into_inner().resource_spans {
             seen.note(of_resource.resource.as_ref());
             seen.spans.extend(
