@@ -114,18 +114,40 @@ pub(crate) fn has_lasted(harm: &[f64], failed: Option<f64>, gross: bool, is_prom
     }
 }
 
-/// Whether the latest harm began with the traffic increase in the period `grown`, and is too young to outlast a cold start.
+/// Whether the latest harm began with the traffic increase in the period `grown`, and has not outlasted a cold start.
 ///
-/// `harm` has a value for each of `periods`, in units of the limit. It may include the cold starts of earlier stages.
-pub(crate) fn may_be_cold_start(periods: &[i64], harm: &[f64], grown: i64) -> bool {
-    let cold_periods = grown..grown + BLIP_PERIODS as i64;
+/// `harm` has a value for each of `periods`, in units of the limit. It may include the cold starts of earlier stages, so
+/// only the periods since the increase can show that it lasts. `is_prompt` is as in [`has_lasted`].
+pub(crate) fn may_be_cold_start(
+    periods: &[i64],
+    harm: &[f64],
+    grown: i64,
+    is_prompt: bool,
+) -> bool {
+    let increase = periods.partition_point(|period| *period < grown);
+    let Some((before, since)) = harm.split_at_checked(increase) else {
+        return false;
+    };
+    if since.is_empty() || continues_earlier_harm(before, since) {
+        return false;
+    }
+
     let is_young = periods
         .last()
-        .is_some_and(|last| cold_periods.contains(last));
-    let mut by_period = periods.iter().zip(harm);
-    let before = by_period.rfind(|(period, _)| **period < grown);
+        .is_some_and(|last| *last < grown + BLIP_PERIODS as i64);
+    is_young || !has_lasted(since, None, false, is_prompt)
+}
 
-    is_young && before.is_none_or(|(_, period_harm)| *period_harm <= 1.0)
+/// Whether the two periods before a traffic increase were beyond the limit, and had a third of the harm that followed it.
+///
+/// The limit alone would not do, because a small share's few requests often pass it by chance.
+fn continues_earlier_harm(before: &[f64], since: &[f64]) -> bool {
+    let first_periods = since.get(..BLIP_PERIODS).unwrap_or(since);
+    let first_harm = first_periods.iter().sum::<f64>() / first_periods.len() as f64;
+    let threshold = (first_harm / 3.0).max(1.0);
+
+    let mut last_before = before.iter().rev().take(2);
+    !before.is_empty() && last_before.all(|period_harm| *period_harm > threshold)
 }
 
 #[cfg(test)]
@@ -137,7 +159,7 @@ mod tests {
         let periods: Vec<i64> = (0..).take(harm.len()).collect();
         [
             has_lasted(harm, None, true, false),
-            may_be_cold_start(&periods, harm, 7),
+            may_be_cold_start(&periods, harm, 7, false),
         ]
     }
 
@@ -145,6 +167,15 @@ mod tests {
     fn two_cold_starts_add_up_but_the_second_is_recognized() {
         let two_blips = [9.0, 9.0, 9.0, 0.0, 0.0, 0.0, 0.0, 9.0, 9.0, 9.0];
         assert_eq!(judged(&two_blips), [true, true]);
+    }
+
+    #[test]
+    fn a_noisy_period_beside_the_second_cold_start_does_not_make_it_last() {
+        let noise_before = [9.0, 9.0, 9.0, 0.0, 0.0, 0.0, 1.5, 9.0, 9.0];
+        assert_eq!(judged(&noise_before), [true, true]);
+
+        let noise_after = [9.0, 9.0, 9.0, 0.0, 0.0, 0.0, 0.0, 9.0, 9.0, 9.0, 0.0, 2.0];
+        assert_eq!(judged(&noise_after), [true, true]);
     }
 
     #[test]

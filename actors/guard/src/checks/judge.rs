@@ -293,12 +293,13 @@ fn harm_since(
         && !is_rate
         && !rule.higher_is_better();
     let grown = inputs.grown_ms / inputs.period_ms.max(1);
-    let is_cold = can_be_cold && may_be_cold_start(&periods, &harm, grown);
-    let has_lasted = is_total || (!is_cold && has_lasted(&harm, failed, gross, is_outcome));
+    let is_cold = can_be_cold && may_be_cold_start(&periods, &harm, grown, is_outcome);
+    let looks_lasting = is_total || has_lasted(&harm, failed, gross, is_outcome);
+    let has_lasted = is_total || (looks_lasting && !is_cold);
 
     // Harm that has passed holds nothing.
     let threshold = (harm.iter().sum::<f64>() / (3 * harm.len()) as f64).max(1.0);
-    if !has_lasted
+    if !looks_lasting
         && (harm.len() < BLIP_PERIODS
             || harm
                 .iter()

@@ -206,18 +206,28 @@ impl Assembler<'_> {
         })
     }
 
+    /// The first period in which a large user's slowness counts. `None` if the policy does not check it.
+    ///
+    /// A user whom a traffic increase has just moved into the variant has sent it only the requests of its cold start.
+    fn slow_users_from(&self) -> Option<i64> {
+        let policy = self.situation.policy();
+        if !policy.checks_slow_large_users {
+            return None;
+        }
+        if !policy.waits_out_cold_starts {
+            return Some(self.first);
+        }
+
+        let last = self.situation.last;
+        let mut periods = self.first.max(last - HORIZON)..=last;
+        let last_cold = periods.rfind(|period| self.situation.may_be_cold(*period));
+        Some(last_cold.map_or(self.first, |period| period + 1))
+    }
+
     fn check_heavy_users(&self, series: &mut GuardSeries, sides: [&Side; 2]) {
         let is_checked = !self.is_count && self.situation.policy().checks_large_users;
         if let Some(group) = is_checked
-            .then(|| {
-                heavy::check(
-                    series,
-                    self.rule,
-                    sides,
-                    self.first,
-                    self.situation.policy().checks_slow_large_users,
-                )
-            })
+            .then(|| heavy::check(series, self.rule, sides, self.first, self.slow_users_from()))
             .flatten()
         {
             if self.situation.policy().compares_other_users

@@ -179,13 +179,15 @@ pub fn is_harm_general(
     !treated.heavy.is_empty() && compare() == Some(true)
 }
 
-/// Counts the variant's large users who keep failing or, if `checks_means`, are slow. Returns the group of one who alone puts the reading beyond its limit.
+/// Counts the variant's large users who keep failing, or who are slow since the period `slow_from`, if there is one.
+///
+/// Returns the group of one who alone puts the reading beyond its limit.
 pub fn check(
     series: &mut GuardSeries,
     rule: &GuardRule,
     [control, treated]: [&Side; 2],
     from: i64,
-    checks_means: bool,
+    slow_from: Option<i64>,
 ) -> Option<usize> {
     let from = from.max(series.periods.last()?.period - HORIZON);
     if treated.heavy.is_empty() {
@@ -212,8 +214,9 @@ pub fn check(
         }
     });
 
-    if checks_means && !is_rate && quantile_of(rule).is_none() && rule.bound.is_none() {
-        failing_groups = slow(rule, control, treated, from, expected);
+    let compares_means = !is_rate && quantile_of(rule).is_none() && rule.bound.is_none();
+    if compares_means && let Some(slow_from) = slow_from {
+        failing_groups = slow(rule, control, treated, from.max(slow_from), expected);
     }
     if failing_groups.len() > others.len() {
         let [inside, outside] = [treated, control].map(|side| side.heavy.len() as f64);

@@ -1,6 +1,7 @@
 //! Sudden harm to many users is stopped within seconds, at the default period of a minute.
 
-use featureops_simulation::story::{MINUTE, SECOND};
+use featureops_server::config::NodeConfig;
+use featureops_simulation::story::{MINUTE, SECOND, Story};
 
 use super::application::{Application, Request};
 use super::shop::Shop;
@@ -53,6 +54,48 @@ fn a_cold_start_is_tolerated_and_later_slowness_is_not() {
         serve(shop, slow);
         shop.story.wait_until(20 * SECOND, || shop.is_tripped());
     });
+}
+
+/// Whether the variant loses traffic when an increase moves large users into it, and it is slow for some seconds.
+fn loses_traffic_with_large_users(level: Option<u32>, slow_seconds: u64) -> bool {
+    let config = NodeConfig {
+        feature_level_max: level,
+        ..NodeConfig::default()
+    };
+
+    Story::play_on(config, 1, |story| {
+        let shop = Shop::open(story, "1s", 1);
+        let mut warm_ms = None;
+        shop.traffic(move |app| {
+            if app.share() >= 0.5 {
+                warm_ms.get_or_insert(app.now_ms + 1_000 * slow_seconds);
+            }
+            let is_cold = warm_ms.is_some_and(|warm_ms| app.now_ms < warm_ms);
+            let shape = |app: &mut Application, request: &mut Request| {
+                if is_cold {
+                    slow(app, request);
+                }
+            };
+
+            app.serve_among(10, 200, shape);
+            app.serve(100, shape);
+        });
+
+        shop.start_rollout("--stages 5:20s,50:1d,100");
+        shop.wait_until(|| shop.rollout().basis_points == 5_000);
+        story.wait(10 * SECOND);
+        shop.assert_decisions_replay();
+        !shop.reductions().is_empty()
+    })
+}
+
+#[test]
+fn large_users_who_join_during_a_cold_start_count_as_slow_only_after_it() {
+    assert!(!loses_traffic_with_large_users(None, 2));
+    assert!(loses_traffic_with_large_users(None, 60));
+
+    // The released policy shows that this traffic misleads the check of large users.
+    assert!(loses_traffic_with_large_users(Some(9), 2));
 }
 
 #[test]
