@@ -296,6 +296,8 @@ test("a review folds the audiences of one exclusion away, and does not warn abou
   // An attribute that no rule reads and no user has would get a warning of its own.
   node.run("flag create adults");
   node.run("flag on adults --for", "age >= 18");
+  // A node collects the attributes of saved rules once a second, and whenever its sample is read.
+  node.run("impact sample");
   node.run("flag create layered");
   node.run("flag set layered --update", ...rules);
   node.run("flag force layered --unit qa-1 --variant on");
@@ -305,7 +307,7 @@ test("a review folds the audiences of one exclusion away, and does not warn abou
   const shown = await tab.page.innerText("main");
   assert.match(shown, /\+.*age is less than 18, serve off/);
   assert.doesNotMatch(shown, /with an override/);
-  assert.equal(await tab.page.locator("main tbody tr:visible, main .banner.warning").count(), 0);
+  assert.deepEqual(await tab.page.locator("main tbody tr:visible, main .banner.warning").allInnerTexts(), []);
 });
 
 test("the old addresses open Activity, and a missing page names no resource path", async () => {
