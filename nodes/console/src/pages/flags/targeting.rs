@@ -508,7 +508,7 @@ fn share_fields(cx: &Context, flag: &v1::Flag, rule: &RuleForm, index: usize) ->
                     input name=(name("share")) value=(share) inputmode="decimal" placeholder="0" autocomplete="off"
                         data-share={ (rule.id) " " (variant) } aria-invalid=[error.and(Some("true"))];
                 }
-                input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (variant) } data-needs-script hidden;
+                input type="range" value=(if share.is_empty() { "0" } else { &share }) aria-label={ "Slider for " (names::of_variant(flag, &variant)) } data-needs-script hidden;
             }
         }
         output.total { "Total: " (text::share(rule.total())) }
