@@ -106,6 +106,14 @@ fn default_stand_in(record: &Record) -> Option<String> {
     (record.step.operation.name == "default").then(|| audience_of(outside))
 }
 
+/// Whether the operation sets the default, which this user gets in place of a rule's variant for failing a prerequisite.
+fn sets_default_behind_prerequisite(record: &Record, user: &User) -> bool {
+    let before = &record.before;
+    record.step.operation.name == "default"
+        && !before.cart().prerequisites.is_empty()
+        && before.users()[user.number].reason == Reason::Default
+}
+
 pub fn other_users(record: &Record) -> Vec<Finding> {
     if has_released_schedules(record) || has_advanced_by_itself(record) {
         return Vec::new();
@@ -129,7 +137,8 @@ pub fn other_users(record: &Record) -> Vec<Finding> {
                 });
         let is_named = operation.flags.contains(&flag) && operation.users.include(user);
         let follows_default = flag == CART
-            && default_stand_in(record).is_some()
+            && (default_stand_in(record).is_some()
+                || sets_default_behind_prerequisite(record, user))
             && [&record.before, &record.after]
                 .iter()
                 .all(|view| view.users()[user.number].variant == view.cart().default_variant());

@@ -94,7 +94,12 @@ pub static ALL: &[Operation] = &[
         .fields(&["metrics/buy/direction"]),
     operation("guardrail-direction", "metric set fault --direction higher")
         .reach(UnderWay)
-        .fields(&["metrics/fault/direction"]),
+        // A guardrail without an absolute limit takes its metric's direction.
+        .fields(&[
+            "metrics/fault/direction",
+            r#"guards/cart/rules/{"higherIsBetter":false,"metric":"fault","source":"OUTCOMES"}"#,
+            r#"guards/cart/rules/{"higherIsBetter":true,"metric":"fault","source":"OUTCOMES"}"#,
+        ]),
     operation(
         "holdout",
         "holdout set quarter --share 20% --everywhere true",
