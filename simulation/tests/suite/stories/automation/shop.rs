@@ -355,14 +355,22 @@ impl<'a> Shop<'a> {
         }
 
         self.settle(1);
-        let answers = self.variants_of_visitors();
-        let tested = |exclusion: &mut Exclusion| answers.contains(&exclusion.variant);
+        let answers = serve(self.story, &self.visitors);
+        let tested = |exclusion: &mut Exclusion| {
+            answers
+                .iter()
+                .any(|served| served.variant == exclusion.variant)
+        };
         let default = self.flag.default_variant();
         for exclusion in self.exclusions.extract_if(.., tested) {
             let variant = exclusion.variant;
             let is_named = options.ends_with(&format!("--variant {variant}"))
                 || output.stderr.contains(&format!("'{variant}'"));
-            if !is_named && variant != default {
+            // A rule of the flag may serve any variant, as the one for users outside an earlier audience does.
+            let is_from_experiment = answers
+                .iter()
+                .any(|served| served.variant == variant && served.bucket.is_some());
+            if is_from_experiment && !is_named && variant != default {
                 return Err(format!(
                     "the follow-up serves the excluded '{variant}', and does not say so"
                 ));
@@ -374,11 +382,6 @@ impl<'a> Shop<'a> {
     /// What the flag gives the story's users while it is on, and no experiment holds it.
     fn variant_without_experiment(&self) -> String {
         variant_of_rest(&self.flag).cloned().unwrap_or_default()
-    }
-
-    fn variants_of_visitors(&self) -> Vec<String> {
-        let answers = serve(self.story, &self.visitors).into_iter();
-        answers.map(|served| served.variant).collect()
     }
 
     fn revert(&mut self, target: Target) -> Result<(), String> {
