@@ -45,7 +45,7 @@ async fn third_follows(clusters: &[Cluster<Toy>]) {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "run by .ci/long"]
 async fn an_old_copy_of_a_folder_that_is_put_back_neither_votes_nor_acknowledges() {
     let net = Net::default();
@@ -108,7 +108,7 @@ async fn an_old_copy_of_a_folder_that_is_put_back_neither_votes_nor_acknowledges
     anew.propose(entry("anew")).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_restored_copy_of_a_running_folder_is_detected_by_its_missing_entries() {
     let net = Net::default();
     let (machines, mut clusters) = voters::<Toy>(&net, 3).await;
@@ -140,7 +140,7 @@ async fn a_restored_copy_of_a_running_folder_is_detected_by_its_missing_entries(
     assert!(old.read(|toy| toy.entries.len()) < 21);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_second_of_two_running_copies_is_excluded() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 3).await;
@@ -166,7 +166,7 @@ async fn the_second_of_two_running_copies_is_excluded() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_removed_while_up_or_down_learns_it_and_keeps_serving_reads() {
     let net = Net::default();
     let (machines, mut clusters) = voters::<Toy>(&net, 3).await;
@@ -195,7 +195,7 @@ async fn a_node_removed_while_up_or_down_learns_it_and_keeps_serving_reads() {
     clusters[1].propose(entry("after")).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_node_with_its_own_cluster_reports_that_it_ignores_another() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 2).await;

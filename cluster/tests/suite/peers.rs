@@ -43,7 +43,7 @@ async fn lead<F: Fold>(by: &Cluster<F>, to: &Cluster<F>) {
     panic!("node {node} did not come to lead within thirty seconds");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "run by .ci/long"]
 async fn three_nodes_write_and_read_anywhere_and_a_restart_of_all_brings_everything_back() {
     let net = Net::default();
@@ -92,7 +92,7 @@ async fn three_nodes_write_and_read_anywhere_and_a_restart_of_all_brings_everyth
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_its_leader_a_cluster_goes_on_and_the_leader_that_comes_back_follows() {
     let net = Net::default();
     let (_machines, clusters) = voters::<Toy>(&net, 3).await;
@@ -140,7 +140,7 @@ async fn without_its_leader_a_cluster_goes_on_and_the_leader_that_comes_back_fol
     assert_eq!(texts, ["before", "meanwhile", "after"]);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_that_cannot_send_or_cannot_receive_is_replaced() {
     for deaf in [false, true] {
         let net = Net::default();
@@ -181,7 +181,7 @@ async fn a_leader_that_cannot_send_or_cannot_receive_is_replaced() {
     }
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_learner_far_behind_gets_the_snapshot_is_promoted_and_members_leave() {
     let net = Net::default();
     let machine = Machine::new(&net, 1);
@@ -268,7 +268,7 @@ async fn a_learner_far_behind_gets_the_snapshot_is_promoted_and_members_leave() 
     assert_eq!(held(&second).last().unwrap(), "one");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn leadership_is_handed_over_on_demand_and_at_an_end_and_a_voter_is_replaced() {
     let net = Net::default();
     let (_machines, clusters) = voters::<Toy>(&net, 3).await;
@@ -354,7 +354,7 @@ async fn leadership_is_handed_over_on_demand_and_at_an_end_and_a_voter_is_replac
     others[0].propose(entry("last")).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_emptied_disk_a_taken_number_and_another_cluster_are_refused() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 3).await;
@@ -427,7 +427,7 @@ async fn an_emptied_disk_a_taken_number_and_another_cluster_are_refused() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn nodes_that_all_wait_become_a_cluster_when_one_is_told_to() {
     let net = Net::default();
     let machines: Vec<_> = (1..=3).map(|node| Machine::new(&net, node)).collect();
@@ -455,7 +455,7 @@ async fn nodes_that_all_wait_become_a_cluster_when_one_is_told_to() {
     same(&clusters.iter().collect::<Vec<_>>()).await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn events_sent_to_any_node_get_their_own_replies_and_only_the_leader_ticks() {
     let net = Net::default();
     let (_machines, clusters) = voters::<Toy>(&net, 3).await;
@@ -490,7 +490,7 @@ async fn events_sent_to_any_node_get_their_own_replies_and_only_the_leader_ticks
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_whose_clock_runs_ahead_stamps_no_more_than_five_seconds_beyond_the_others() {
     use std::sync::atomic::Ordering;
     let net = Net::default();
@@ -534,7 +534,7 @@ async fn a_leader_whose_clock_runs_ahead_stamps_no_more_than_five_seconds_beyond
     assert!(latest > true_ms, "it ticks by its own clock up to there");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "run by .ci/long"]
 async fn a_leader_whose_clock_is_behind_does_not_hold_the_others_time() {
     use std::sync::atomic::Ordering;
@@ -575,7 +575,7 @@ async fn a_leader_whose_clock_is_behind_does_not_hold_the_others_time() {
     .await;
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "run by .ci/long"]
 async fn a_snapshot_whose_stream_breaks_goes_on_where_it_stopped() {
     let net = Net::default();
@@ -597,6 +597,9 @@ async fn a_snapshot_whose_stream_breaks_goes_on_where_it_stopped() {
         first.health().purged.is_some_and(|purged| purged > 300)
     })
     .await;
+
+    // Without a delay, the whole snapshot would arrive between two looks.
+    net.slow_down(Duration::from_millis(5));
 
     // Nothing new to snapshot: the one that is sent stays the same.
     let second: Cluster<Toy> = Machine::new(&net, 2).start(&[1]).await;
@@ -633,7 +636,7 @@ async fn a_snapshot_whose_stream_breaks_goes_on_where_it_stopped() {
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_follower_whose_disk_fails_goes_on_reading_is_opened_again_and_catches_up() {
     use featureops_cluster::Member;
     let net = Net::default();
@@ -693,7 +696,7 @@ async fn a_follower_whose_disk_fails_goes_on_reading_is_opened_again_and_catches
 
 /// The real state machine behind a follower whose replies get lost: a retry with the same id takes effect
 /// once.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_proposal_whose_answer_was_lost_and_is_repeated_under_its_id_takes_effect_once() {
     use featureops_proto::log::{self, Entry, Initialize, ReceiptKey, reply};
     use featureops_proto::v1::{Metric, Principal, metric, principal};

@@ -71,7 +71,7 @@ fn refused(status: Result<impl std::fmt::Debug, Status>, part: &str) {
     assert!(status.message().contains(part), "{status}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_impersonator_without_the_key_cannot_vote_write_or_read() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 3).await;
@@ -266,7 +266,7 @@ async fn an_impersonator_without_the_key_cannot_vote_write_or_read() {
     assert!(status.message().contains("is not a member"), "{status}");
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "run by .ci/long"]
 async fn a_member_that_lost_its_key_is_told_and_works_again_with_the_file_put_back() {
     let net = Net::default();
@@ -308,7 +308,7 @@ async fn a_member_that_lost_its_key_is_told_and_works_again_with_the_file_put_ba
     third.propose(entry("with its own")).await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "run by .ci/long"]
 async fn a_cluster_that_predates_keys_keeps_working_and_gets_one_when_all_are_up() {
     let net = Net::default();
@@ -466,7 +466,7 @@ fn waits(cluster: &Cluster<State>, part: &str) -> bool {
     cluster.health().joins.is_some_and(|why| why.contains(part))
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn with_tokens_only_a_join_token_admits_a_node() {
     let net = Net::default();
     let first = Machine::new(&net, 1);
@@ -616,7 +616,7 @@ async fn with_tokens_only_a_join_token_admits_a_node() {
     assert_eq!(machine.key.id(), first.key.id());
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_key_is_sent_only_over_loopback_or_tls_and_an_unreadable_token_is_reported() {
     let net = Net::default();
     let first = Machine::new(&net, 1);
@@ -700,7 +700,7 @@ fn a_store_that_cannot_be_read_ends_the_start_with_the_reason() {
     let _ = KeyFile::default();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn an_interrupted_bootstrap_is_repeated_or_abandoned_for_another_cluster() {
     use featureops_cluster::environment::Environment;
     use featureops_cluster::storage::Mark;
@@ -752,7 +752,7 @@ async fn an_interrupted_bootstrap_is_repeated_or_abandoned_for_another_cluster()
     assert_eq!(founded_cluster.health().cluster, 900);
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_wiped_node_that_bootstrapped_its_own_cluster_learns_of_it_from_its_peers() {
     let net = Net::default();
     let (machines, clusters) = voters::<Toy>(&net, 3).await;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use featureops_cluster::raft::record::{decode, encode};
 use featureops_cluster::raft::types::{Entry, Membership, Peer, log_id};
@@ -13,11 +13,12 @@ use featureops_cluster::storage::{LogPosition, Storage as _};
 use featureops_cluster::{Change, Cluster, Options, ProposeError};
 use featureops_proto::log::Batch;
 use openraft::EntryPayload;
+use tokio::time::Instant;
 
 use crate::net::{Machine, Net, entry, eventually, leader, promote, voters, voters_on};
 use crate::toy::Toy;
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn without_a_majority_writes_and_reads_are_refused_soon_and_say_who_is_missing() {
     let net = Net::default();
     let (_machines, clusters) = voters::<Toy>(&net, 3).await;
@@ -84,7 +85,7 @@ async fn without_a_majority_writes_and_reads_are_refused_soon_and_say_who_is_mis
     );
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "run by .ci/long"]
 async fn a_short_election_refuses_nothing() {
     let net = Net::default();
@@ -114,7 +115,7 @@ async fn a_short_election_refuses_nothing() {
 }
 
 /// The others hold an entry, and so it is committed, before the leader's slow disk has it.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn a_leader_applies_what_its_own_log_holds_but_does_not_wait_for_a_stalled_disk() {
     let net = Net::default();
     let sync_ms = Arc::new(AtomicU64::new(0));
@@ -209,7 +210,7 @@ async fn begin_promotion_of_3(machine: &Machine) {
     disk.log.sync().await.unwrap();
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn the_next_leader_completes_an_interrupted_voter_change() {
     let net = Net::default();
     let machines: Vec<_> = (1..=3).map(|node| Machine::new(&net, node)).collect();
@@ -240,7 +241,7 @@ async fn the_next_leader_completes_an_interrupted_voter_change() {
 }
 
 /// 200 ms one way between all nodes: at the default, elections never settle.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 #[ignore = "run by .ci/long"]
 async fn nodes_that_are_far_from_each_other_elect_and_write_when_they_are_told_the_round_trip() {
     let net = Net::default();

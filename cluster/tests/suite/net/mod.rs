@@ -1,4 +1,6 @@
 //! An in-memory network whose links can be cut in each direction, and the nodes on it.
+//!
+//! The nodes read the runtime's clock. Tests pause it, so that a busy processor causes no timeout and no election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,6 +36,23 @@ struct Wires {
     broken: BTreeMap<u64, u64>,
     /// Time of every byte on new streams, one way.
     delay: Duration,
+    opened: Opened,
+}
+
+/// When the network was made, by the runtime's clock and by the system's.
+#[derive(Clone, Copy)]
+struct Opened {
+    at: Instant,
+    unix_ms: i64,
+}
+
+impl Default for Opened {
+    fn default() -> Self {
+        Self {
+            at: Instant::now(),
+            unix_ms: SystemClock::start().unix_ms(),
+        }
+    }
 }
 
 /// The network.
@@ -283,18 +302,18 @@ impl Entropy for Counter {
     }
 }
 
-/// The system clock plus an offset in milliseconds.
+/// The runtime's clock plus an offset in milliseconds.
 pub struct Watch {
-    clock: SystemClock,
+    opened: Opened,
     pub ahead_ms: AtomicI64,
 }
 
 impl Clock for Watch {
     fn unix_ms(&self) -> i64 {
-        self.clock.unix_ms() + self.ahead_ms.load(Ordering::SeqCst)
+        self.opened.unix_ms + self.monotonic_ms() as i64 + self.ahead_ms.load(Ordering::SeqCst)
     }
     fn monotonic_ms(&self) -> u64 {
-        self.clock.monotonic_ms()
+        self.opened.at.elapsed().as_millis() as u64
     }
 }
 
@@ -333,7 +352,7 @@ pub struct Machine {
 impl Machine {
     pub fn new(net: &Net, node: u64) -> Self {
         let clock = Arc::new(Watch {
-            clock: SystemClock::start(),
+            opened: net.0.lock().opened,
             ahead_ms: AtomicI64::new(0),
         });
         Self {
