@@ -214,15 +214,15 @@ fn predicted(inputs: &GuardInputs, series: &GuardSeries, rise: Rise) -> Option<H
         return None;
     }
 
-    let periods_left = (1.0 - rise.line.value_at(0.0)) / rise.line.slope;
+    // A line that is already beyond the limit has no time left.
+    let periods_left = ((1.0 - rise.line.value_at(0.0)) / rise.line.slope).max(0.0);
     let may_reduce =
         series.evidence() == GuardEvidence::Split && !rule.hold_only && series.caveat.is_empty();
 
     Some(Harm {
         reading: GuardReading {
             onset_time: Some(timestamp(from.saturating_mul(inputs.period_ms))),
-            crossing_seconds: (periods_left > 0.0)
-                .then(|| (periods_left * inputs.period_ms as f64 / 1e3).round()),
+            crossing_seconds: Some((periods_left * inputs.period_ms as f64 / 1e3).round()),
             log_evidence: rise.line.z().powi(2) / 2.0 - libm::log(WINDOWS.len() as f64),
             ..recent
         },
@@ -260,5 +260,62 @@ pub fn add_to(verdict: &mut Verdict, inputs: &GuardInputs, series: &GuardSeries)
     verdict.is_rising = true;
     if rise.is_sure {
         verdict.harms.extend(predicted(inputs, series, rise));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::{GuardRule, RoutePeriod};
+
+    use super::*;
+    use crate::wording::finding;
+
+    /// The reason that the guard gives after ten minutes of a slowdown within routes. The limit is 20%.
+    fn reason_for(slowdown_per_minute: f64) -> String {
+        let series = GuardSeries {
+            rule: Some(GuardRule {
+                metric: "latency".to_owned(),
+                ..GuardRule::default()
+            }),
+            variant: "on".to_owned(),
+            margin: 0.2,
+            // Rare slow routes hide most of the slowdown in the plain means.
+            periods: Vec::from_iter((0..10).map(|period| GuardPeriod {
+                period,
+                control_since: 131.0,
+                treated_since: 136.0,
+                events_since: 1_000.0,
+                ..GuardPeriod::default()
+            })),
+            within_routes: Vec::from_iter((0..10).map(|period| RoutePeriod {
+                period,
+                log_ratio: slowdown_per_minute * period as f64,
+                variance: 1e-5,
+            })),
+            ..GuardSeries::default()
+        };
+        let inputs = GuardInputs {
+            period_ms: 60_000,
+            ..GuardInputs::default()
+        };
+
+        let mut verdict = Verdict::default();
+        add_to(&mut verdict, &inputs, &series);
+        finding(&verdict.harms[0].reading)
+    }
+
+    #[test]
+    fn the_reason_names_the_trend_before_and_after_it_crosses_the_limit() {
+        let before = reason_for(0.015);
+        assert!(
+            before.ends_with("at this trend it will cross its limit in about 3 minutes"),
+            "{before}"
+        );
+
+        let after = reason_for(0.03);
+        assert!(
+            after.ends_with("its rising trend has already reached its limit"),
+            "{after}"
+        );
     }
 }

@@ -238,6 +238,9 @@ pub fn finding(reading: &GuardReading) -> String {
     let forecast = reading
         .crossing_seconds
         .map(|seconds| match (seconds / 60.0).round() {
+            _ if seconds <= 0.0 => {
+                ", and its rising trend has already reached its limit".to_owned()
+            }
             minutes if minutes >= 2.0 => {
                 format!(", and at this trend it will cross its limit in about {minutes} minutes")
             }
