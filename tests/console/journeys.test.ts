@@ -144,6 +144,10 @@ test("generate variations: a generated text is chosen by its words, and served",
   const text = await tab.page.locator("tbody strong").first().innerText();
   await tab.press("Add to signup-button");
 
+  await tab.press("+ Add percentage");
+  await tab.page.getByLabel(`Slider for “${text}”`).waitFor();
+  await tab.page.goto(tab.page.url());
+
   await tab.expand("Everyone");
   await tab.fill({ "Default variant": `“${text}”` });
   await tab.press("Review changes");
