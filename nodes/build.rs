@@ -8,6 +8,7 @@ use std::process::Command;
 
 /// Names the commit where git cannot, as in a container build.
 const OVERRIDE: &str = "SOURCE_COMMIT";
+const LINUX: &str = "x86_64-unknown-linux-gnu";
 
 fn abbreviated(commit: &str) -> Option<String> {
     commit
@@ -55,17 +56,40 @@ fn from_git() -> Option<String> {
     abbreviated(&git(&["rev-parse", "HEAD"])?)
 }
 
+fn is(variable: &str, value: &str) -> bool {
+    std::env::var(variable).is_ok_and(|given| given == value)
+}
+
 /// An unoptimized binary has 750,000 addresses to adjust at each start, unless it is linked for a fixed address.
 /// The tests start it many thousand times. A release build stays position-independent.
 fn link_debug_build_for_a_fixed_address() {
-    let is = |name: &str, value: &str| std::env::var(name).is_ok_and(|given| given == value);
-    if is("PROFILE", "debug") && is("TARGET", "x86_64-unknown-linux-gnu") {
+    if is("PROFILE", "debug") && is("TARGET", LINUX) {
         println!("cargo::rustc-link-arg-bins=-no-pie");
     }
 }
 
+/// Each optimized crate has its own copy of the generic functions that it uses. The linker LLD can merge equal ones.
+/// rustup's compiler uses it on this target, unless a setting chooses another linker.
+fn merge_equal_functions_of_a_release() {
+    let is_set = |name: &str| std::env::var(name).is_ok_and(|value| !value.is_empty());
+    let may_use_other_linker = is_set("RUSTC_LINKER") || is_set("CARGO_ENCODED_RUSTFLAGS");
+    if is("PROFILE", "release") && is("TARGET", LINUX) && !may_use_other_linker && has_lld() {
+        println!("cargo::rustc-link-arg-bins=-Wl,--icf=all");
+    }
+}
+
+fn has_lld() -> bool {
+    let compiler = std::env::var_os("RUSTC").unwrap_or_else(|| "rustc".into());
+    let printed = Command::new(compiler).arg("--print=target-libdir").output();
+    printed.is_ok_and(|printed| {
+        let libraries = String::from_utf8_lossy(&printed.stdout);
+        Path::new(libraries.trim()).join("../bin/rust-lld").exists()
+    })
+}
+
 fn main() {
     link_debug_build_for_a_fixed_address();
+    merge_equal_functions_of_a_release();
     println!("cargo::rerun-if-changed=build.rs");
     println!("cargo::rerun-if-env-changed={OVERRIDE}");
     let commit = from_override().or_else(from_package).or_else(from_git);

@@ -119,6 +119,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     )?;
 
     let mut config = prost_build::Config::new();
+    config.prost_path("crate::wire");
     config.btree_map(["."]);
     config.enable_type_names();
 

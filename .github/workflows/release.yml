@@ -42,7 +42,8 @@ jobs:
           persist-credentials: false
       - name: Build the archive and run its demo
         run: |
-          archive=$(nodes/deploy/archive.sh)
+          cargo build --release --locked --package featureops --features vendored-openssl
+          archive=$(nodes/deploy/archive.sh "$PWD/target/release/featureops")
           cd "$(mktemp -d)"
           tar -xzf "$archive" --strip-components 1
           bin/featureops demo --headless --assert
@@ -90,7 +91,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - uses: actions/setup-node@v4
         with:
           node-version: 26

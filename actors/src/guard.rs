@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use ractor::SpawnErr;
 
-pub use crate::supervisor::{FlagKey, Handle};
-use crate::supervisor::{Restarts, Supervisor, Task, TaskSet, sleep};
+use crate::supervisor::{FlagKey, Handle, Restarts, Supervisor, Task, TaskSet, sleep};
 
 /// How often the running tasks are matched to the flags that are placed on this node.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(1);
@@ -74,6 +73,7 @@ mod tests {
     use tokio::sync::mpsc;
 
     use super::*;
+    use crate::supervisor;
 
     /// Crashes on every third check.
     struct Flaky(Arc<AtomicBool>, mpsc::Sender<u32>);
@@ -84,7 +84,7 @@ mod tests {
         fn flags(&self) -> BTreeSet<FlagKey> {
             self.0
                 .load(Ordering::Relaxed)
-                .then(FlagKey::default)
+                .then(supervisor::FlagKey::default)
                 .into_iter()
                 .collect()
         }

@@ -10,8 +10,7 @@ use ractor::SpawnErr;
 use tokio::sync::{Semaphore, oneshot};
 
 use crate::ports::Compute;
-pub use crate::supervisor::Handle;
-use crate::supervisor::{Restarts, Supervisor, Task, idle, sleep};
+use crate::supervisor::{Handle, Restarts, Supervisor, Task, idle, sleep};
 
 /// How long one training run may take.
 pub const DEADLINE: Duration = Duration::from_secs(60);

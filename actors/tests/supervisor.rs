@@ -7,7 +7,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use featureops_actors::supervisor::{self, Restarts, SUSPENSION, Standing, Supervisor, Task};
+use featureops_actors::directory::Standing;
+use featureops_actors::supervisor::{self, Restarts, SUSPENSION, Supervisor, Task};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 

@@ -523,7 +523,6 @@ impl<F: Fold> Cluster<F> {
     }
 
     /// Whether this node has learned that it was removed from its cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.proposer.belonging().is_removed()

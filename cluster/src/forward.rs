@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 use crate::fold::Fold;
 use crate::peer::failure::{Meaning, read};
 use crate::peer::{Use, was_not_sent};
-use crate::proposer::{ProposeError, Proposer, RETRY_MS_MAX, RETRY_MS_MIN, Refused, unknown};
+use crate::proposer::{ProposeError, Proposer, RETRY, Refused, unknown};
 
 /// The time left until the deadline.
 fn left(until: Instant) -> Duration {
@@ -124,7 +124,7 @@ impl<F: Fold> Proposer<F> {
             .map(|batch| batch.encode_to_vec().into())
             .collect();
 
-        let mut wait_ms = RETRY_MS_MIN;
+        let mut backoff = RETRY;
         let mut sent = false;
         loop {
             self.check()?;
@@ -186,8 +186,7 @@ impl<F: Fold> Proposer<F> {
                 });
             }
 
-            tokio::time::sleep(Duration::from_millis(wait_ms).min(left(until))).await;
-            wait_ms = wait_ms.saturating_mul(2).min(RETRY_MS_MAX);
+            tokio::time::sleep(backoff.next_wait().min(left(until))).await;
         }
     }
 }

@@ -178,7 +178,6 @@ impl<F: Fold> Member<F> {
     }
 
     /// A member without a log, whose state never changes. A relay has one, so that it can share a node's request path.
-    #[doc(hidden)]
     pub fn detached(environment: Environment, state: F, sink: Arc<dyn EffectSink<F>>) -> Self {
         let health = Box::new(Health {
             arrived: true,
@@ -214,7 +213,6 @@ impl<F: Fold> Member<F> {
     ///
     /// # Errors
     /// Why that is not known.
-    #[doc(hidden)]
     pub async fn position_of(&self, member: &MemberHealth) -> Result<u64, String> {
         let within = Duration::from_millis(self.0.options.pace().open_ms);
         crate::peer::position::ask(&self.0.environment, &self.health(), member, within).await
@@ -284,7 +282,6 @@ impl<F: Fold> Member<F> {
     }
 
     /// As [`Cluster::is_removed`].
-    #[doc(hidden)]
     #[must_use]
     pub fn is_removed(&self) -> bool {
         self.opened().is_ok_and(|cluster| cluster.is_removed())
@@ -398,14 +395,12 @@ impl<F: Fold> Member<F> {
     }
 
     /// The configured round trip to the other members.
-    #[doc(hidden)]
     #[must_use]
     pub fn round_trip(&self) -> Duration {
         Duration::from_millis(self.0.options.round_trip_ms)
     }
 
     /// Whether this node's data folder has been started before.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_restarted(&self) -> bool {
         // Only a folder with a state is served while it is closed.
@@ -427,7 +422,6 @@ impl<F: Fold> Member<F> {
     }
 
     /// Sets what answers [`Self::ask_others`] about a topic on this node, until its data folder is reopened.
-    #[doc(hidden)]
     pub fn set_question_handler(&self, topic: &'static str, handler: RelayHandler) {
         if let Ok(cluster) = self.opened() {
             cluster.set_question_handler(topic, handler);
@@ -435,7 +429,6 @@ impl<F: Fold> Member<F> {
     }
 
     /// Prepares a question to each other member, by node. Empty while this node's disk is not open.
-    #[doc(hidden)]
     #[must_use]
     pub fn ask_others(
         &self,
@@ -485,7 +478,6 @@ impl<F: Fold> Member<F> {
 
     /// How often its data folder has been opened. 0: the folder is not open, or does not count.
     #[must_use]
-    #[doc(hidden)]
     pub fn starts(&self) -> u64 {
         match &*self.0.standing.read() {
             Standing::Open(cluster) => cluster.starts(),

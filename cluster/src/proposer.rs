@@ -21,6 +21,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use featureops_proto::internal::backoff::Backoff;
 use featureops_proto::log::{Reply, reply};
 use futures_util::future::poll_immediate;
 use openraft::async_runtime::watch::WatchReceiver;
@@ -39,9 +40,9 @@ use crate::raft::machine::{Machine, Shared};
 use crate::raft::types::{Answer, Peer, Proposal, Runtime, Types};
 use crate::storage::{ENTRY_BYTES_MAX, Fault, way_out};
 
-/// First wait before a refused write is tried again; doubles up to [`RETRY_MS_MAX`].
-pub(crate) const RETRY_MS_MIN: u64 = 5;
-pub(crate) const RETRY_MS_MAX: u64 = 100;
+/// The waits before a refused write is tried again.
+pub(crate) const RETRY: Backoff = Backoff::from_millis(5, RETRY_MS_MAX);
+const RETRY_MS_MAX: u64 = 100;
 
 /// Why an entry has no reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -378,7 +379,7 @@ impl<F: Fold> Proposer<F> {
         let until = begun + time;
         let over = tokio::time::sleep_until(until);
         tokio::pin!(over);
-        let mut wait_ms = RETRY_MS_MIN;
+        let mut backoff = RETRY;
         loop {
             let attempt = self.scoped(self.0.raft.client_write(Proposal(entry.clone())));
             tokio::pin!(attempt);
@@ -436,7 +437,7 @@ impl<F: Fold> Proposer<F> {
                 biased;
                 () = answer.closed() => return,
                 () = &mut over => Err(refused),
-                () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {
+                () = tokio::time::sleep(backoff.next_wait()) => {
                     self.check().and_then(|()| self.check_quorum(begun))
                 }
             };
@@ -445,8 +446,6 @@ impl<F: Fold> Proposer<F> {
                 drop(answer.send(Err(error)));
                 return;
             }
-
-            wait_ms = wait_ms.saturating_mul(2).min(RETRY_MS_MAX);
         }
     }
 
@@ -509,7 +508,7 @@ impl<F: Fold> Proposer<F> {
         let begun = tokio::time::Instant::now();
         let until = begun + bound;
         let attempts = async {
-            let mut wait_ms = RETRY_MS_MIN;
+            let mut backoff = RETRY;
             loop {
                 self.check()?;
                 self.check_quorum(begun)?;
@@ -530,8 +529,7 @@ impl<F: Fold> Proposer<F> {
                     Err(Refused::Retry(_) | Refused::Elsewhere(_)) => {}
                 }
 
-                tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-                wait_ms = wait_ms.saturating_mul(2).min(RETRY_MS_MAX);
+                tokio::time::sleep(backoff.next_wait()).await;
             }
         };
 

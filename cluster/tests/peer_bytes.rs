@@ -257,7 +257,7 @@ fn good() -> Vec<Vec<u8>> {
         cluster: 7,
         node: 1,
         incarnation: 10,
-        level: 2,
+        level: featureops_cluster::peer::LEVEL,
         proof: vec![3; 32],
         ..Caller::default()
     };
@@ -402,13 +402,13 @@ async fn a_node_survives_arbitrary_messages_from_a_member() {
         cluster: health.cluster,
         node: 2,
         incarnation: 5,
-        level: 2,
+        level: featureops_cluster::peer::LEVEL,
         to_node: 1,
         to_incarnation: health.incarnation,
         ..Caller::default()
     };
 
-    caller.proof = machine.key.0.lock().clone().unwrap().proof(&caller);
+    machine.key.0.lock().clone().unwrap().sign(&mut caller);
 
     let methods = [
         "Hello", "Vote", "Append", "Install", "Forward", "Ingest", "Barrier", "Transfer", "Change",

@@ -5,7 +5,7 @@ WORKDIR /source
 COPY . .
 # The commit for --version, since .git is not copied.
 ARG SOURCE_COMMIT
-RUN cargo build --release --locked -p featureops
+RUN cargo build --release --locked -p featureops --features vendored-openssl
 
 # To use a binary that is already built, pass its folder: --build-context binary=FOLDER
 FROM scratch AS binary

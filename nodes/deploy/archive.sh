@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Usage: nodes/deploy/archive.sh [BINARY]. Writes a release archive and its checksum to target/dist, and prints its path.
-# Without BINARY it builds one first.
+# Without BINARY it first builds one, with its own copy of OpenSSL.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/../.." && pwd)
 target=${CARGO_TARGET_DIR:-$root/target}
-[ $# -gt 0 ] || cargo build --release --locked --manifest-path "$root/Cargo.toml" -p featureops
+[ $# -gt 0 ] || cargo build --release --locked --manifest-path "$root/Cargo.toml" -p featureops --features vendored-openssl
 binary=${1:-$target/release/featureops}
 name=featureops-$("$binary" --version | awk 'NR == 1 { print $2 }')-$(rustc --print host-tuple)
 stage=$(mktemp -d)

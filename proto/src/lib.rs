@@ -4,12 +4,12 @@
 
 mod error;
 mod holdout;
-#[doc(hidden)]
 pub mod internal;
 mod metric;
 mod name;
 mod time;
 mod weights;
+mod wire;
 
 pub use error::ErrorCode;
 pub use name::{Collection, Name, NameError, check_id, environment_of, id_of};
@@ -47,17 +47,17 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 pub const COMPACT_DESCRIPTORS: &[u8] =
     include_bytes!(concat!(env!("OUT_DIR"), "/compact_descriptors.bin"));
 
+/// The header of an answer that may lack what was acknowledged elsewhere.
+pub const STALE_HEADER: &str = "featureops-stale";
+
 /// Policy of the decisions that alarms of outside monitors make: the state machine writes it, replay knows it by it.
 pub const ALARM_POLICY: &str = "alarm/1";
 
 /// Starts the producer name of a load, whose events the history tells from live ones.
-#[doc(hidden)]
 pub const LOAD_PRODUCER_PREFIX: &str = "event-load-";
 /// The producer of a replacing load's rows starts with this, the load's id and a hyphen.
-#[doc(hidden)]
 pub const REPLACING_PRODUCER_PREFIX: &str = "event-load-replace-";
 /// The ids of replacing loads. The history's files hold them in the place of a phase, which is never that high.
-#[doc(hidden)]
 pub const REPLACING_LOAD_IDS: std::ops::Range<u32> = 1 << 16..1 << 31;
 
 /// The last arm of a contextual bandit. It is not a variant: a model picks one for each of its users.
@@ -92,7 +92,6 @@ pub const AGE_BIN_MINUTES: [u32; 19] = {
 
 impl v1::MetricSums {
     /// Whether these sums were computed for an experiment that excludes exactly these segments.
-    #[doc(hidden)]
     #[must_use]
     pub fn follows_exclusions(&self, segments: &[String]) -> bool {
         let excluded = self.excluded_segments.iter();
@@ -147,4 +146,27 @@ impl log::Refusal {
 
 fn cut(text: &str, characters: usize) -> String {
     text.chars().take(characters).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use prost::Message as _;
+
+    use crate::log::{Batch, OutcomeFact};
+
+    #[test]
+    fn an_event_takes_about_twenty_bytes_in_the_log() {
+        let outcome = |index| OutcomeFact {
+            index,
+            metric: 2,
+            unit_hash: u64::MAX,
+            value: 1_250_000,
+            ..OutcomeFact::default()
+        };
+        let batch = Batch {
+            outcomes: (0..1_000).map(outcome).collect(),
+            ..Batch::default()
+        };
+        assert!((15_000..=30_000).contains(&batch.encoded_len()));
+    }
 }

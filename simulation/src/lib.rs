@@ -12,19 +12,14 @@ pub mod history;
 pub mod machine;
 pub mod plan;
 pub mod programme;
-mod released;
 pub mod replay;
 pub mod rng;
 pub mod run;
-#[doc(hidden)]
 pub mod story;
 pub mod trace;
 pub mod workload;
 
 use std::time::Duration;
-
-#[doc(hidden)]
-pub use released::*;
 
 /// Control of the process's clock and randomness. The simulator binary implements it, because a library would
 /// override them for every program that links it.

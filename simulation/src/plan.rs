@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-pub use crate::bugs::kinds::{InjectedBug, Place};
+use crate::bugs::kinds::InjectedBug;
 use crate::faults::triggers::{Trigger, TriggerEvent};
 use crate::faults::{Fault, LEADER, ScheduledFault};
 use crate::rng::SeededRng;
@@ -395,10 +395,10 @@ impl Plan {
         }
     }
 
-    /// Whether guarded flags and a campaign run too. They need the newest feature level and room for their users.
+    /// Whether guarded flags and a campaign run too. They need room for their users.
     #[must_use]
     pub fn has_shop(&self) -> bool {
-        self.seed % 2 == 1 && self.brim.is_none() && !self.upgrades && self.plant.is_none()
+        self.seed % 2 == 1 && self.brim.is_none() && self.plant.is_none()
     }
 
     /// Whether a clock runs ahead at some time. Log time never goes back, so it can stand still once the clock is right again.
@@ -464,14 +464,22 @@ impl Plan {
         if release.percent(UPGRADES_PERCENT) && self.plant.is_none() {
             self.upgrades = true;
             self.spares = 1;
-            let fault = Fault::Upgrade {
-                every_ms: release.between(1_500, 4_000),
-            };
+            let every_ms = release.between(1_500, 4_000);
             let at_ms = release.between(FORMED_MS, 20_000);
             self.faults.push(ScheduledFault {
                 at_ms,
                 machine: 1,
-                fault,
+                fault: Fault::Upgrade { every_ms },
+            });
+
+            // The raise follows the last member's restart within a few seconds.
+            let last_restart_ms = at_ms + every_ms * (self.machines - 1);
+            self.faults.push(ScheduledFault {
+                at_ms: last_restart_ms + release.between(0, 4_000),
+                machine: release.between(1, self.machines),
+                fault: Fault::Crash {
+                    down_ms: release.between(100, 2_000),
+                },
             });
         }
 

@@ -15,11 +15,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
 use featureops_core::replication::unit_key::UnitKeyStore;
-use featureops_state::FIRST_FEATURE_LEVEL;
+use featureops_state::ROLLING_LEVEL;
 
 use crate::Ambient;
 use crate::bugs::in_disk::Defect;
 use crate::bugs::in_history::inject;
+use crate::bugs::kinds::InjectedBug;
 use crate::bugs::lost_sum::Repeats;
 use crate::checks::{self, Finding};
 use crate::coverage::{Coverage, OWNER_FAILED};
@@ -32,7 +33,7 @@ use crate::history::{Checkpoint, History, Seen};
 use crate::machine::disk::Ailment;
 use crate::machine::node::node;
 use crate::machine::{EPOCH_MS, Machine};
-use crate::plan::{InjectedBug, Plan};
+use crate::plan::Plan;
 use crate::replay::cluster_log::ClusterLog;
 use crate::replay::replay_log;
 use crate::trace::{Landmark, Trace, TraceSubscriber};
@@ -134,7 +135,7 @@ fn simulate(plan: Plan, options: Options, ambient: &dyn Ambient, trace: &Trace) 
     if plan.upgrades {
         machines
             .iter()
-            .for_each(|machine| machine.life.set_level_max(Some(FIRST_FEATURE_LEVEL)));
+            .for_each(|machine| machine.life.set_level_max(Some(ROLLING_LEVEL)));
     }
 
     let late = LateDuplicates::new(plan.seed);

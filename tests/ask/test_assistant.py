@@ -1,7 +1,6 @@
 """Chat-style requests on a real node, each checked by evaluation; a scripted model; an MCP agent; imported sheets."""
 
 import json
-import os
 import subprocess
 import threading
 import time
@@ -204,7 +203,6 @@ class Assistant(unittest.TestCase):
         )
         return replies, seen
 
-    @unittest.skipUnless(os.environ.get("LONG"), ".ci/long.d/assistant runs it")
     def test_correct_model_replies_become_plans(self):
         replies, _ = self.start_with_model()
         node = self.node

@@ -139,5 +139,5 @@ class Imports(unittest.TestCase):
             ("page-size", "", False),
         ]:
             self.node.run(f"flag create {flag} --variant current=40")
-            created = self.node.read(f"campaign create {flag} --metric order {options}")
+            created = self.node.read(f"campaign create {flag} --primary-metric order {options}")
             self.assertEqual("Make net-revenue the primary metric" in json.dumps(created), is_warned, flag)

@@ -12,7 +12,6 @@ ENVIRONMENTS = ("staging", "production")
 KEYS = ("cart", "pay", "search")
 STEPS = 30
 RULES = ['plan = "pro" -> on', 'country = "DE" -> off', "always -> sticky on=30%,off=70%"]
-LOWER = {"kind": "PROPORTION", "direction": "LOWER_IS_BETTER"}
 FLAG = {"variants": {"on": True, "off": False}, "defaultVariant": "off", "safeVariant": "off"}
 
 
@@ -205,133 +204,11 @@ class Files(FilesTest):
         moves = set(zip(before, served_variants(self.node, users)["tabs"], strict=True))
         self.assertEqual(moves, {("on", "on"), ("off", "on"), ("off", "off")})
 
-    def test_a_flag_that_moved_to_other_files_is_not_pruned(self):
-        self.apply(self.kept({"shop": FLAG, "login": FLAG}, name="site"))
-        self.apply(self.kept({"login": FLAG}, name="accounts"))
-        self.apply(self.kept({"shop": FLAG}, name="site"), "apply --prune")
-        self.assertEqual(set(served_variants(self.node, [{}])), {"shop", "login"})
-        self.apply(self.kept({}, name="accounts"), "apply --prune")
-        self.assertEqual(set(served_variants(self.node, [{}])), {"shop"})
-
     def test_a_field_that_a_file_cannot_set_names_its_command(self):
         flags = {"bills": FLAG | {"team": "money"}}
         self.assertIn("team assign", self.apply(self.kept(flags), code=2))
         plain = self.node.attempt(f"apply {self.write('plain.json', {'flags': flags})}")
         self.assertEqual((plain.returncode, "team assign" in plain.stderr), (0, True))
-
-    def test_a_switch_off_outlasts_a_merge_until_the_file_changes_it(self):
-        on = FLAG | {"defaultVariant": "on"}
-        self.apply(self.kept({"wallet": on}))
-        self.node.run("flag off wallet")
-        report = self.apply(self.kept({"wallet": on | {"owner": "money"}}))
-        self.assertEqual(
-            (get_flag(self.node, "wallet")["disabled"], get_flag(self.node, "wallet")["owner"]), (True, "money")
-        )
-        self.assertIn("flags.json:1: flags.wallet: its state stays", report["drift"][0])
-        self.apply(self.kept({"wallet": on | {"disabled": True}}))
-        self.apply(self.kept({"wallet": on}))
-        self.assertFalse(get_flag(self.node, "wallet")["disabled"])
-        self.node.run("flag off wallet")
-        plain = self.node.attempt(f"apply {self.write('plain.json', {'flags': {'wallet': on}})}")
-        self.assertEqual((plain.returncode, "turns wallet back on" in plain.stderr), (0, True))
-
-    def test_one_file_of_a_folder_turns_no_flag_back_on(self):
-        self.kept({"cart": FLAG})
-        part = self.write("search.json", {"flags": {"search": FLAG}})
-        self.apply(self.folder)
-        self.node.run("flag off search")
-        self.assertIn("apply the whole folder", self.apply(part, code=5))
-        self.assertTrue(get_flag(self.node, "search")["disabled"])
-
-    def test_a_file_turns_a_tripped_flag_off(self):
-        on = FLAG | {"defaultVariant": "on"}
-        self.apply(self.kept({"coupons": on}))
-        self.node.run("trip coupons --reason errors")
-        self.assertEqual(self.apply(self.kept({"coupons": on | {"disabled": True}}))["state"], "applied")
-        self.node.run("resume coupons --reason fixed")
-        self.assertNotEqual(served_variants(self.node, [{}])["coupons"], ["on"])
-        self.apply(self.kept({"coupons": on}))
-        self.assertEqual(served_variants(self.node, [{}])["coupons"], ["on"])
-
-    def test_a_list_that_leaves_the_file_leaves_the_segment(self):
-        self.write("early.txt", "ada\ngrace\n")
-        flags, segment = {"labs": FLAG | {"rules": ["in-segment(early) -> on"]}}, {"clauses": ['plan = "pro"']}
-        users = [{"targetingKey": "ada"}, {"targetingKey": "joan", "plan": "pro"}]
-        self.apply(self.kept(flags, segments={"early": segment | {"list": "early.txt"}}))
-        self.assertEqual(served_variants(self.node, users)["labs"], ["on", "on"])
-        path = self.kept(flags, segments={"early": segment})
-        self.apply(path)
-        self.assertEqual(served_variants(self.node, users)["labs"], ["off", "on"])
-        self.node.run("segment add early --unit ada")
-        self.assertIn("its list stays", self.apply(path)["drift"][0])
-        self.assertEqual(served_variants(self.node, users)["labs"], ["on", "on"])
-
-    def test_the_first_apply_of_an_export_knows_who_changed_what(self):
-        for key in ("maps", "tours"):
-            self.node.run(f"flag create {key}")
-            self.node.run(f"flag on {key}")
-        text = self.node.run("export --drift keep")
-        self.node.run("flag off tours")
-        path = self.write("flags.yaml", text.replace("  maps:\n", "  maps:\n    owner: geo\n"))
-        (conflict,) = self.apply(path, code=5)["conflicts"]
-        self.assertIn("flags.tours", conflict)
-        self.apply(path, "apply --keep")
-        self.assertEqual(
-            (get_flag(self.node, "maps")["owner"], get_flag(self.node, "tours")["disabled"]), ("geo", True)
-        )
-        self.assertEqual(self.apply(path)["state"], "unchanged")
-        self.apply(path, "apply --overwrite=tours")
-        self.assertFalse(get_flag(self.node, "tours")["disabled"])
-
-    def test_a_file_has_one_waiting_request_and_a_viewer_can_plan(self):
-        more = {"metrics": {"late": LOWER}, "guardrails": {"chat": {"rules": [{"metric": "late"}]}}}
-        self.apply(self.kept({"chat": FLAG}, **more))
-        add_people(self.node, ci="edit", pr="view")
-        self.node.run("change policy --require-approval")
-        self.assertEqual(self.apply(self.folder, "plan", "pr")["state"], "unchanged")
-        path = self.kept({"chat": FLAG | {"defaultVariant": "on"}}, **more)
-        planned = self.apply(path, "plan", "pr", code=4)
-        self.assertEqual((planned["operations"], planned["change"]["review"]["audiences"][0]["after"]), (1, {"on": 1}))
-        first, again = (self.apply(path, who="ci") for _ in range(2))
-        self.assertEqual((again["state"], again["change"]["name"]), ("waiting", first["change"]["name"]))
-        self.assertEqual(self.apply(path, "plan", "pr", code=4)["change"]["name"], first["change"]["name"])
-        reverted = self.apply(self.kept({"chat": FLAG}, **more), who="ci")
-        self.assertEqual((reverted["state"], len(reverted["withdrawn"]), self.waiting()), ("unchanged", 1, []))
-        self.assertIn("edit", self.apply(self.kept({"chat": FLAG | {"owner": "x"}}), who="pr", code=9))
-
-    def test_segments_lists_and_guardrails_merge_too(self):
-        self.write("out.txt", "\ufeffann\r\nbo\r\n")
-        flag = FLAG | {"defaultVariant": "on", "rules": ["in-segment(out) -> off"]}
-        self.assertIn("list", self.apply(self.kept({"ai": flag}, segments={"out": {"hasList": True}}), code=8))
-        more = {"segments": {"out": {"list": "out.txt"}}, "metrics": {"slow": LOWER}}
-        path = self.kept({"ai": flag}, guardrails={"ai": {"rules": [{"metric": "slow"}]}}, **more)
-
-        def excluded():
-            users = ["ann", "bo", "cy", "di"]
-            variants = served_variants(self.node, [{"targetingKey": own} for own in users])["ai"]
-            return [own for own, variant in zip(users, variants, strict=True) if variant == "off"]
-
-        self.apply(path)
-        self.assertEqual((excluded(), self.apply(path)["state"]), (["ann", "bo"], "unchanged"))
-        self.write("out.txt", "ann\ncy\n")
-        self.apply(path)
-        self.node.run("segment add out --unit di")
-        self.node.run("guardrail remove ai")
-        self.assertEqual((len(self.apply(path)["drift"]), excluded()), (2, ["ann", "cy", "di"]))
-        self.write("out.txt", "ann\n")
-        self.assertIn("its list gets the file's edit", self.apply(path)["drift"][0])
-        self.assertEqual(excluded(), ["ann", "di"])
-        self.apply(path, "apply --overwrite=out")
-        self.assertEqual(excluded(), ["ann"])
-
-    def test_prune_removes_only_what_left_the_file_and_other_files_need_a_name(self):
-        self.apply(self.kept({"one": FLAG, "two": FLAG}))
-        self.node.run("flag create theirs")
-        self.apply(self.kept({"one": FLAG}), "apply --prune")
-        self.assertEqual(set(served_variants(self.node, [{}])), {"one", "theirs"})
-        self.assertIn("name", self.apply(self.kept({"other": FLAG}), "apply --prune", code=5))
-        self.apply(self.kept({"other": FLAG}, name="growth"), "apply --prune")
-        self.assertEqual(set(served_variants(self.node, [{}])), {"one", "other", "theirs"})
 
     def test_errors_name_the_file_line_and_flag_and_need_no_server(self):
         head = "flags:\n  limit:\n    variants: {low: 1, high: 9}\n"

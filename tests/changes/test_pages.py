@@ -1,6 +1,7 @@
 """What the console shows of requests, reviews, statuses and environments."""
 
-from changes.session import Forms, NodeTest, console_page, get_flag, served_variants, soon
+from changes.session import HERE, Forms, NodeTest, console_page, get_flag, served_variants, soon
+from harness import wait_for
 
 USERS = [{"targetingKey": f"user-{n}"} for n in range(3)]
 
@@ -20,6 +21,22 @@ class Pages(NodeTest):
         node.run("--principal human:ben change reject start --comment 'Not before Monday'")
         for path in ("", "flags/cart/history"):
             self.assertIn("Not before Monday", console_page(node, path))
+
+    def test_the_console_requests_to_resume_a_campaign(self):
+        node = self.node
+        node.run("metric set order --kind proportion --direction higher")
+        node.run("flag set title --type string --variant plain=Order --default plain --safe plain")
+        node.run("campaign create title --primary-metric order --element 'order button'")
+
+        def campaign():
+            return node.call("CampaignService/GetCampaign", name=f"{HERE}/campaigns/title")
+
+        wait_for("a proposal", lambda: campaign()["needsApproval"])
+        node.run("change policy --require-approval")
+        node.run("campaign pause title")
+        form = Forms(console_page(node, "campaigns/title")).having("csrf")
+        self.assertIn("Resume the campaign title", console_page(node, "campaigns/title", form, "resume"))
+        self.assertEqual(campaign()["state"], "PAUSED")
 
     def send(self, path, action, **fields):
         form = Forms(console_page(self.node, path)).having(next(iter(fields)))

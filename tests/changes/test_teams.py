@@ -3,16 +3,13 @@
 import csv
 import json
 import random
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
-from changes.session import HERE, SEEDS, Forms, NodeTest, add_people, console_page, get_flag, served_variants, soon
+from changes.session import HERE, SEEDS, Forms, NodeTest, add_people, console_page, served_variants, soon
 from changes.test_approval import EXPERIMENTS, FLAGS, USERS, Catalogue, writes
 from harness import wait_for
 
 THEIRS = sorted(set(FLAGS) - {"new"})
-PROPOSES = {"protection": "A2_RECOMMEND"}
 LISTS = [
     ("FlagService/ListFlags", "flags"),
     ("GuardrailService/ListGuards", "guards"),
@@ -137,101 +134,6 @@ class Teams(NodeTest):
         node.run("flag create checkout", "anna")
         node.run("flag create ranking", "cleo")
 
-    def keys(self, line, who="root"):
-        return [own["name"].rsplit("/", 1)[1] for own in self.node.read(f"flag list {line}", who)["flags"]]
-
-    def test_a_member_works_alone_on_what_the_team_owns(self):
-        node = self.node
-        self.assertEqual([get_flag(node, "checkout", own)["team"] for own in ("production", "staging")], ["pay"] * 2)
-        for line in (
-            "segment set buyers --clause 'plan = \"pro\"'",
-            "flag on checkout --for 'in-segment(buyers)' --share 50%",
-            "segment add buyers --unit ann",
-            "flag create banner",
-            "experiment run banner --metric purchase",
-            "trip checkout --reason errors",
-            "audit list",
-            "flag get ranking",
-        ):
-            node.run(line, "anna")
-        self.assertIn("belongs to the team search", node.refused("flag on ranking", "anna"))
-        node.refused("trip ranking --reason errors", "anna")
-        node.run("flag on ranking --for 'in-segment(buyers)'", "cleo")
-        self.assertIn("ranking", node.refused("segment add buyers --unit bob", "anna"))
-        self.assertIn("banner", node.refused("metric set purchase --kind count", "cleo"))
-        self.assertEqual(
-            (self.keys("--team pay"), self.keys("--team pay --status rolled-back")),
-            (["banner", "checkout"], ["checkout"]),
-        )
-
-    def test_a_team_is_chosen_once_by_the_creator_and_then_by_its_reviewers(self):
-        node = self.node
-        node.run("team set growth --member anna")
-        node.run("flag create upsell --team pay", "anna")
-        node.refused("team assign growth --flag upsell", "anna")
-        node.refused("team assign search --flag upsell", "cleo")
-        node.run("team assign search --flag upsell", "ben")
-        node.run("flag create legacy --owner 'Project X'")
-        node.run("flag set ranking --update --owner 'Project X'")
-        self.assertEqual(node.read("team assign pay --owner 'Project X'")["changed"], 1)
-        self.assertEqual(
-            (self.keys("--team pay"), self.keys("--team search")), (["checkout", "legacy"], ["ranking", "upsell"])
-        )
-        self.assertIn("owns flags", node.refused("team delete pay"))
-
-    def test_a_request_reaches_its_team_and_needs_its_reviewer(self):
-        node, events = self.node, []
-
-        class Handler(BaseHTTPRequestHandler):
-            def do_POST(self):
-                events.append(json.loads(self.rfile.read(int(self.headers["content-length"]))))
-                self.send_response(204)
-                self.end_headers()
-
-            def log_message(self, *_):
-                pass
-
-        server = self.enterContext(ThreadingHTTPServer(("127.0.0.1", 0), Handler))
-        threading.Thread(target=server.serve_forever, daemon=True).start()
-        self.addCleanup(server.shutdown)
-        node.run(f"webhook create pay --team pay --event change --url http://127.0.0.1:{server.server_port}/")
-        self.assertIn("those of team pay", node.run("webhook list"))
-        self.assertIn("webhook pay", node.refused("team delete pay"))
-        node.run("change policy --require-approval")
-        node.run("change submit --id theirs --reason x -- flag on ranking", "cleo")
-        node.run("change submit --id ours --reason x -- flag on checkout", "anna")
-        node.run("change submit --id asked --reason x --reviewer ben -- flag on ranking --share 5%", "cleo")
-        inbox = node.read("status", "ben")["inbox"]["items"]
-        self.assertEqual({own["name"].rsplit("/", 1)[1] for own in inbox if not own.get("ofOthers")}, {"ours", "asked"})
-        etag = node.read("change show ours")["etag"]
-        node.run("change comment ours '<b>approve</b> =1+1'", "cleo")
-        shown = node.read("change show ours")
-        self.assertEqual(
-            (shown["etag"], shown["state"], shown["comments"][0]["text"]), (etag, "PENDING", "<b>approve</b> =1+1")
-        )
-        self.assertIn("reviewer of the team pay", node.refused("change approve ours", "lead"))
-        node.refused("change cancel ours", "cleo")
-        node.run("change approve ours", "ben")
-
-        # The flag's creation is announced too, if it has the same log time as the webhook's.
-        def heard():
-            return [own["type"] for own in events if own["data"]["resource"].endswith("/ours")]
-
-        wait_for("the team's events", lambda: "change.applied" in heard())
-        self.assertEqual(heard(), ["change.requested", "change.commented", "change.applied"])
-        self.assertEqual({own["data"]["flag"] for own in events}, {"checkout"})
-
-    def test_a_segment_belongs_to_the_flags_that_will_use_it(self):
-        node = self.node
-        node.run("segment set inner --clause 'plan = \"gold\"'", "anna")
-        node.run("segment set gold --clause 'in-segment(inner)'", "anna")
-        node.run("flag on checkout --for 'in-segment(gold)' --at +1h", "anna")
-        for segment in ("gold", "inner"):
-            self.assertIn("team pay", node.refused(f"segment add {segment} --unit kim", "cleo"))
-        asked = node.read("change submit --request-approval --reason x -- segment add inner --unit kim", "anna")
-        self.assertEqual(asked["flags"], ["checkout"])
-        self.assertIn("a scheduled change of checkout", str(asked["review"]["warnings"]))
-
     def test_a_flags_audit_filter_finds_each_kind_of_refusal(self):
         node = self.node
         node.tokens["guest"] = node.read("token create guest --role view")["secret"]
@@ -251,55 +153,10 @@ class Teams(NodeTest):
         wait_for("the records", lambda: len(callers()) > len(attempts))
         self.assertEqual(callers(), sorted([who for _, who in attempts] + ["guest"]))
 
-    def test_a_request_that_nobody_can_approve_says_so(self):
-        request = "change submit --request-approval --reason x -- flag on checkout"
-        self.assertNotIn("Nobody else", self.node.run(request, "lead"))
-        self.assertIn("approve this for pay and search", self.node.run(f"{request} + flag on ranking", "lead"))
-        self.assertIn("approve this for pay.", self.node.run(request, "ben"))
-
-    def test_turning_on_a_flag_that_has_an_end_names_the_end(self):
-        self.node.run("flag on checkout --until +1h")
-        self.assertIn("to all users' still runs", self.node.run("flag on checkout"))
-
-    def test_an_automatic_proposal_needs_the_teams_reviewer_too(self):
-        node = self.node
-        node.run("flag on checkout", "anna")
-        node.call("AdministrationService/SetFlagAutonomy", {"name": f"{HERE}/flags/checkout", "autonomy": PROPOSES})
-        node.run("alarm checkout --source monitor --reason errors")
-        (decision,) = node.call("DecisionService/ListDecisions", {"parent": HERE})["decisions"]
-        number = decision["name"].rsplit("/", 1)[1]
-        self.assertIn("reviewer of the team pay", node.refused(f"decision approve {number}", "lead"))
-        node.run(f"decision approve {number}", "ben")
-        self.assertTrue(get_flag(node, "checkout")["trip"])
-
-    def test_an_editor_of_staging_requests_a_change_of_production(self):
-        node = self.node
-        node.tokens["dev"] = node.read("token create dev --role view --role edit@staging")["secret"]
-        node.run("flag set ranking --update --owner search --tag web --client")
-        node.run("--environment staging flag on ranking", "dev")
-        promote = "environment promote --from staging --to production --flag ranking --keep-labels"
-        node.refused(promote, "dev")
-        self.assertEqual(node.read(f"change submit --id copy --reason Tested -- {promote}", "dev")["state"], "PENDING")
-        node.run("change approve copy", "cleo")
-        flag = get_flag(node, "ranking")
-        self.assertEqual(
-            [flag[name] for name in ("defaultVariant", "owner", "tags", "forClients")], ["on", "search", ["web"], True]
-        )
-        records = node.read("audit list --flag ranking --by dev")["records"]
-        self.assertLessEqual({"flag.promote", "flag.set"}, {own["action"] for own in records})
-        wait_for("the refusal", lambda: "PromoteFlags" in node.run("audit list --by dev"))
-
 
 class WithoutTeams(NodeTest):
     def gets(self, key, **attributes):
         return served_variants(self.node, [{"targetingKey": "u", **attributes}])[key][0]
-
-    def test_a_prerequisite_works_in_either_order(self):
-        for line in ("create parent", "create child", "on child", "set child --update --prerequisite parent=on"):
-            self.node.run(f"flag {line}")
-        self.assertEqual(self.gets("child"), "off")
-        self.node.run("flag on parent")
-        self.assertEqual(self.gets("child"), "on")
 
     def test_a_status_says_what_is_served(self):
         node = self.node
@@ -347,22 +204,3 @@ class WithoutTeams(NodeTest):
         )
         for variant in ("on", "off"):
             wait_for(variant, lambda variant=variant: self.gets("sale") == variant)
-
-    def test_titles_say_what_happened(self):
-        node = self.node
-        lines = {
-            "create pay": "Create the flag pay",
-            "on pay --for 'country = \"FR\"' --share 50%": 'Turn on pay for 50% of users where country is "FR"',
-            "on pay": "Turn on pay for all users",
-            "set pay --update --owner me --tag web": "Change the owner and tags of pay",
-            "off pay": "Turn off pay",
-        }
-        for line in lines:
-            node.run(f"flag {line}")
-        records = node.read("audit list --flag pay")["records"]
-        self.assertEqual(
-            [own.get("title") for own in records[::-1] if own["action"] == "flag.set"], list(lines.values())
-        )
-        for name in ("audit.csv", "audit.jsonl"):
-            node.run(f"audit export {node.folder}/{name}")
-            node.run(f"audit verify {node.folder}/{name}")

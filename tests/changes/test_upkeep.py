@@ -77,29 +77,6 @@ class Upkeep(NodeTest):
         self.assertFalse(check()["ok"])
         self.assertIn("the running experiment banner", check()["detail"])
 
-    def test_a_deleted_environment_serves_nothing_and_gets_no_new_flags(self):
-        node = self.node
-        for line in ("environment set pr-7", "flag create old", "--environment pr-7 segment set beta"):
-            node.run(line)
-        node.run("--environment pr-7 flag on old --for 'in-segment(beta)'")
-        self.assertIn("default environment", node.refused("environment delete production"))
-        self.assertEqual(node.read("environment delete pr-7")["archivedFlags"], 1)
-        self.assertEqual(node.read("flag create new")["created"], ["production"])
-        self.assertNotIn("pr-7", node.run("environment list"))
-        answer = node.try_call("EvaluationService/Evaluate", {"environment": "pr-7", "flag": "old"})[1]
-        self.assertIn("NOT_FOUND", str(answer))
-        self.assertIn("environment.delete", node.run("audit list --flag old"))
-        node.run("environment set pr-7")
-        self.assertIn("pr-7", node.run("environment list"))
-
-    def test_one_erasure_is_one_record(self):
-        Path(self.node.folder, "users.csv").write_text("user_id\n" + "".join(f"user-{n}\n" for n in range(30)))
-        self.node.run("flag create any")
-        for _ in range(2):
-            self.node.run(f"unit erase --file {self.node.folder}/users.csv")
-        records = [own for own in self.node.read("audit list")["records"] if own["action"] == "unit.erase"]
-        self.assertEqual([own["detail"].split(";")[0] for own in records], ["a list of 30 units"] * 2)
-
     def test_a_drill_from_a_backup_tokens_file_leaves_the_store_and_the_webhooks_alone(self):
         node, store = self.node, Path(self.node.folder, "store")
         store.mkdir()

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import client
-from client import Answer, ClientError, Event, Handle, Language, Target
 import server
+from client import Answer, ClientError, Event, Handle, Language, Target
 from server import HOST
 
 ANSWER_SECONDS_MAX = 60

@@ -78,4 +78,4 @@ class Language(abc.ABC):
     def open(self, target: Target, wait: bool = True) -> Handle:
         """With `wait`, ready or an error."""
 
-    def end(self) -> None: ...
+    def end(self) -> None: ...  # noqa: B027 - Only a language in a child process has something to end.

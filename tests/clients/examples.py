@@ -68,7 +68,7 @@ def _typescript(server: Server, node_folder) -> tuple:
 
 
 def _output(command: list, folder) -> str:
-    ended = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=RUN_SECONDS_MAX)
+    ended = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=RUN_SECONDS_MAX, check=False)
     if ended.returncode != 0:
         raise ExampleError(f"{' '.join(command)}: exit {ended.returncode}\n{ended.stdout}{ended.stderr}")
     return ended.stdout

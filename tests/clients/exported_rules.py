@@ -29,7 +29,7 @@ def main() -> int:
         resolve = getattr(core, f"resolve_{case['type']}_value")
         try:
             variant = resolve(case["flag"], DEFAULTS[case["type"]], context).variant
-        except Exception as error:  # Whatever it raises, it is not the expected variant.
+        except Exception as error:  # noqa: BLE001 - Whatever it raises, it is not the expected variant.
             variant = f"{type(error).__name__}: {error}"
         if variant != case["variant"]:
             wrong += 1

@@ -141,7 +141,7 @@ def _mark(folder: Path, *sources: Path) -> None:
 
 def _run(command, cwd=None, env=None) -> None:
     try:
-        ended = subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True)
+        ended = subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, check=False)
     except FileNotFoundError as error:
         raise InstallationError(f"{command[0]} is missing: {error}") from error
     if ended.returncode != 0:

@@ -70,5 +70,5 @@ def _serves(server: Server, language, mode: str, options: dict) -> bool:
 def _said(server: Server) -> int:
     if LIMIT_TOLD in (server.folder / "log").read_text(errors="replace"):
         return 0
-    print(f"        the node's log does not say that the set is too large", flush=True)
+    print("        the node's log does not say that the set is too large", flush=True)
     return 1

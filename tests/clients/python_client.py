@@ -15,8 +15,8 @@ from openfeature.event import ProviderEvent
 from openfeature.provider import ProviderStatus
 
 import client
-from client import Answer, ClientError, Event, Handle, Language, Target
 import server
+from client import Answer, ClientError, Event, Handle, Language, Target
 from server import HOST
 
 METHODS = {

@@ -186,7 +186,7 @@ def _one(outcome: Outcome, stage: Stage, scenario) -> None:
             break
         except ServerError:
             raise
-        except Exception as error:  # Whatever a client throws is the scenario's fault, and the next one still runs.
+        except Exception as error:  # noqa: BLE001 - Whatever a client throws is the scenario's fault, and the next one still runs.
             fault = f"{scenario.place} {scenario.name}: {error or type(error).__name__}"
             if attempt + 1 < tries:
                 seconds = time.monotonic() - started

@@ -66,6 +66,7 @@ class Server:
         ended = subprocess.run(
             [self.binary, "--server", self.url, *arguments],
             capture_output=True,
+            check=False,
             text=True,
             timeout=COMMAND_SECONDS_MAX,
             env=_environment() | ({"FEATUREOPS_TOKEN": self.token} if self.token else {}),
@@ -133,7 +134,7 @@ class Server:
         arguments = ["serve", "--data", str(self.folder / "data"), "--listen", f"{HOST}:{self.ports['native']}"]
         for name, value in settings.items():
             arguments += ["--set", f"{name}={value}"]
-        log = open(self.folder / "log", "ab")
+        log = open(self.folder / "log", "ab")  # noqa: SIM115
         self._process = subprocess.Popen(
             [self.binary, *arguments], stdout=subprocess.PIPE, stderr=log, text=True, env=_environment()
         )

@@ -36,7 +36,7 @@ def open_stream(node: Node) -> socket.socket:
     stream = socket.create_connection((host, int(port)))
     head = (
         "POST /flagd.sync.v1.FlagSyncService/SyncFlags HTTP/1.1\r\nhost: localhost\r\nfeatureops-sync: 2\r\n"
-        f"content-type: application/connect+json\r\ncontent-length: {len(body)}\r\n\r\n"
+        f"featureops-operators: 1\r\ncontent-type: application/connect+json\r\ncontent-length: {len(body)}\r\n\r\n"
     )
     stream.sendall(head.encode() + body)
     return stream

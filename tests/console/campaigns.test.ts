@@ -61,7 +61,7 @@ test("a campaign tests the flag's variant and typed texts, and is refused withou
 
 test("a campaign that has nothing to test takes variants on its page", async () => {
   await setOffers("banner");
-  node.run("campaign create banner --metric purchase");
+  node.run("campaign create banner --primary-metric purchase");
   await until("the pause", async () => (await campaign("banner")).pausedItself);
   await tab.go("campaigns/banner");
   await tab.see("It has no variant to test. Add variants of your own");

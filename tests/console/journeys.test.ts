@@ -168,9 +168,12 @@ test("learn across experiments: imported results are found, and lead to a test",
     'stars,Star ratings beside the café price,purchase,"20,000",900,"20,000","1,080",Growth,02/06/2025',
     "broken,No numbers,purchase,many,1,2,1,Growth,",
   ].join("\n");
-  const windows1252 = Buffer.from(sheet, "latin1");
+  const choose = (buffer: Buffer) => tab.page.setInputFiles("[type=file]", { name: "tests.csv", mimeType: "text/csv", buffer });
   await tab.fill({ "Name of the import": "last-year", "Dates look like": "day" });
-  await tab.page.setInputFiles("[type=file]", { name: "tests.csv", mimeType: "text/csv", buffer: windows1252 });
+  await choose(Buffer.from(sheet, "latin1"));
+  const problem = () => tab.page.locator("[type=file]").evaluate((picker: HTMLInputElement) => picker.validationMessage);
+  await until("the advice to save as UTF-8", async () => (await problem()).includes("Save it as CSV UTF-8"));
+  await choose(Buffer.from(sheet, "utf8"));
   await until("the file's text", () => tab.field("Results").inputValue());
   await tab.press("Review import");
   await tab.see("beside the café price");

@@ -12,6 +12,8 @@ node.run("--environment staging flag create sandbox --here");
 const view = () => tab.page.innerText(".tabs[aria-label=Filters] [aria-current]");
 
 async function signIn(token: string): Promise<void> {
+  // A live page would reload itself without its session, and interrupt the navigation.
+  await tab.page.goto("about:blank");
   await tab.page.context().clearCookies();
   await tab.go("sign-in?with=token");
   await tab.fill({ "Access token": token });

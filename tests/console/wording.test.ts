@@ -75,7 +75,7 @@ test("the stale page explains its chances in plain words", async () => {
 test("the kill switch marks its reason as required, and keeps its name on a paused campaign", async () => {
   node.run("metric set purchase --kind proportion --display-name Purchases");
   await node.setFlag("offer", { type: "VALUE_TYPE_STRING", variants: { a: "Coupon", b: "Gift" }, defaultVariant: "a", safeVariant: "a" });
-  node.run("campaign create offer --metric purchase --no-generation --idea b");
+  node.run("campaign create offer --primary-metric purchase --no-generation --idea b");
   const campaign = () => node.call("CampaignService/GetCampaign", { name: `${PRODUCTION}/campaigns/offer` });
   await until("a round", async () => (await campaign()).rounds?.length);
   for (const path of ["experiments", "experiments/offer-round-1"]) {

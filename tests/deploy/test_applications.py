@@ -7,7 +7,7 @@ from urllib.parse import quote
 
 import grpc
 
-from harness import IS_LONG, Client, wait_for
+from harness import Client, wait_for
 from relay.deployment import REPORT, empty_cluster, new_relay, start_cluster, start_relay
 
 OFREP = "/ofrep/v1/evaluate/flags/banner"
@@ -161,7 +161,6 @@ class Applications(unittest.TestCase):
         second = cluster.call("UsageService/ListApplications", pageSize=150, pageToken=first["nextPageToken"])
         self.assertEqual([row["name"] for row in first["applications"] + second["applications"]], list(rows))
 
-    @unittest.skipUnless(IS_LONG, "waits for over a minute")
     def test_a_silent_stream_stays_listed_and_a_silent_relay_is_named(self) -> None:
         self.start()
         relay = start_relay(self.cluster, "--name", "osaka")

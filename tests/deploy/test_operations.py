@@ -53,7 +53,14 @@ class Operations(unittest.TestCase):
         self.evaluate = channel.unary_unary("/featureops.v1.EvaluationService/Evaluate")
 
     def start_prometheus(self):
-        job = {"job_name": "featureops", "static_configs": [{"targets": [self.address(node) for node in self.nodes]}]}
+        job = {
+            "job_name": "featureops",
+            "static_configs": [{"targets": [self.address(node) for node in self.nodes]}],
+            # Other programs fill the machine's volume. test_volumes.py checks its alert on series that it controls.
+            "metric_relabel_configs": [
+                {"source_labels": ["__name__"], "regex": "featureops_volume_free_bytes", "action": "drop"}
+            ],
+        }
         config = {
             "global": {"scrape_interval": "2s", "evaluation_interval": "2s"},
             "rule_files": [str(ROOT / "nodes/deploy/monitoring/alerts.yml")],

@@ -352,15 +352,18 @@ def browsers_in_experiments(cluster: Cluster, _: ExitStack) -> None:
     assert cluster.read("experiment get a")["state"] == "TRIPPED"
 
 
+SCENARIOS = {
+    scenario.__name__: scenario
+    for scenario in (releases, missing_data, fast_ramp, suggestions, browsers, browsers_in_experiments)
+}
+
+
 def main(names: list[str]) -> None:
-    # tests/pool/areas.py names each of these.
-    all_scenarios = (releases, missing_data, fast_ramp, suggestions, browsers, browsers_in_experiments)
-    scenarios = {one.__name__: one for one in all_scenarios}
-    for name in names or scenarios:
+    for name in names or SCENARIOS:
         with ExitStack() as stack:
             cluster = Cluster(stack)
             cluster.run("telemetry configure --period 1s")
-            scenarios[name](cluster, stack)
+            SCENARIOS[name](cluster, stack)
         print(f"{name}: passed")
 
 

@@ -42,7 +42,7 @@ class Client:
     read_attempts = 1
     """How often `read` tries its command."""
     command_seconds: float | None = None
-    """The time limit of a command. The pool limits the whole test in any case."""
+    """The time limit of a command. The runner limits the whole test in any case."""
     request_seconds: float = 60
     """How long an HTTP request may wait for the next byte."""
 

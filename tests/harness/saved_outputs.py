@@ -25,7 +25,8 @@ def main(command: list[str]) -> int:
         source, _, output = path.read_text(errors="replace").partition("\n")
         suggestions.collect(output, source)
 
-    if not suggestions.COLLECTED:
+    # A few selected tests may print no suggestion.
+    if not suggestions.COLLECTED and "--filterset" not in command:
         print(f"the tests saved no suggested command in {FOLDER}, so none was checked", file=sys.stderr)
         return 1
     print(f"checking {len(suggestions.COLLECTED)} suggested commands")

@@ -1,7 +1,8 @@
 """Checks that every command which the product suggests is one that its command line accepts.
 
-`Client.attempt` collects the suggestions in each command's output. They are checked when the test's process ends, so
-that the check changes no timing and no test can swallow its error. A faulty one makes the process exit with code 1.
+`Client.attempt` collects the suggestions in each command's output. They are checked afterwards, so that the check
+changes no timing and no test can swallow its error. `conftest.py` checks them after each class of tests. Any other
+program checks them when it ends, and a faulty one makes it exit with code 1.
 
 Each distinct suggestion goes to the real parser with `--help` at its end. That finds unknown commands and options,
 surplus arguments and invalid values. The module `trying` also runs the suggestions that have no placeholder.
@@ -138,17 +139,24 @@ def fault(suggestion: Suggestion) -> str:
         return str(error) if suggestion.is_quoted else fault_in(before.split(), suggestion)
 
 
-def check_at_exit(process_id: int) -> None:
-    """A forked child leaves the check to its parent."""
-    if os.getpid() != process_id:
-        return
+def take_faults() -> list[str]:
+    """Checks the suggestions that were collected since the last call, and describes each faulty one."""
     faults = [
         f"`featureops {source[:200]}` suggested `featureops {suggestion.text}`, which does not parse: {error}"
         for suggestion, source in COLLECTED.items()
         if (error := fault(suggestion))
     ]
     faults += FAILED_RUNS
-    if faults:
+    COLLECTED.clear()
+    FAILED_RUNS.clear()
+    return faults
+
+
+def check_at_exit(process_id: int) -> None:
+    """A forked child leaves the check to its parent."""
+    if os.getpid() != process_id:
+        return
+    if faults := take_faults():
         sys.stdout.flush()
         print(*faults, sep="\n", file=sys.stderr, flush=True)
         # An exit handler has no other way to change the exit code.

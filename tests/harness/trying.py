@@ -22,7 +22,7 @@ FAULTY_EXIT_CODES = {1, 2, 8}
 NOT_FOUND_EXIT_CODE = 3
 
 TRIED_FORMS: set[tuple[str, ...]] = set()
-"""The command names and options of each suggestion that this process has run. Each form runs only once."""
+"""The command names and options of each suggestion that has run. Each form runs once for a class of tests."""
 
 Runner = Callable[[list[str]], subprocess.CompletedProcess[str]]
 

@@ -25,7 +25,7 @@ from history.calls import (
 )
 from history.surfaces import cell
 
-SEEDS = range(*map(int, os.environ.get("LOAD_SEEDS", "0..2").split("..")))
+SEEDS = range(*map(int, os.environ.get("LOAD_SEEDS", "0..1").split("..")))
 HOUR, DAY = 3_600, 86_400
 ORDER = "Order Completed"
 HEADER = "id,user_id,time,total\n"

@@ -26,10 +26,13 @@ STAGING = {"flagd-selector": "source=staging"}
 # After many unknown tokens, an address gets 429 for further ones.
 UNKNOWN = (401, 429)
 PURCHASE = [{"metric": "purchase", "unit": "user-1"}]
+OWN_PROVIDER = b'{"providerId":"featureops-sdk"}'
+OWN_HEADERS = {"featureops-sync": "2", "featureops-operators": "1"}
 
 
-def first_sync_message(server: Node, token: str, headers: dict[str, str], skip: int = 0) -> str:
-    message = b'{"providerId":"featureops-sdk"}'
+def first_sync_message(
+    server: Node, token: str, headers: dict[str, str], message: bytes = OWN_PROVIDER, skip: int = 0
+) -> str:
     headers = {"content-type": "application/connect+json", **headers}
     body = struct.pack(">BI", 0, len(message)) + message
     with server.open("/flagd.sync.v1.FlagSyncService/SyncFlags", body, token, headers) as response:
@@ -85,8 +88,8 @@ class Access(unittest.TestCase):
         ]
         rules = [
             named(call("/flagd.sync.v1.FlagSyncService/FetchAllFlags", {})),
-            named(first_sync_message(self.relay, token, headers or {})),
-            named(first_sync_message(self.relay, token, {"featureops-sync": "2", **(headers or {})}, skip=1)),
+            named(first_sync_message(self.relay, token, headers or {}, message=b"{}")),
+            named(first_sync_message(self.relay, token, OWN_HEADERS | (headers or {}), skip=1)),
         ]
         self.assertEqual(values, values[:1] * len(values))
         self.assertEqual(rules, rules[:1] * len(rules))
@@ -106,6 +109,27 @@ class Access(unittest.TestCase):
         for name, flags in expected.items():
             with self.subTest(name):
                 self.assertEqual(self.visible(self.cluster.tokens[name]), flags)
+
+    def test_a_provider_that_lacks_the_operators_is_told_to_upgrade(self) -> None:
+        for server in (self.cluster.nodes[1], self.relay):
+            for headers in ({}, {"featureops-sync": "2"}):
+                error = json.loads(first_sync_message(server, self.cluster.tokens["service"], headers))["error"]
+                self.assertEqual(error["code"], "failed_precondition")
+                self.assertIn("upgrade the SDK", error["message"])
+
+    def test_a_flag_that_is_off_does_not_serve_the_safe_variant_on(self) -> None:
+        token = self.cluster.tokens["service"]
+        self.cluster.run("flag set cache --type boolean --variant on=true --variant off=false --default on --safe on")
+        self.cluster.run("flag off cache")
+        self.assertIs(self.cluster.read("flag get cache")["disabledServesOff"], True)
+
+        def served() -> object:
+            _, text = self.relay.request("/ofrep/v1/evaluate/flags/cache", CONTEXT, token)
+            return json.loads(text).get("variant")
+
+        wait_for("the flag to be off", lambda: served() == "off")
+        self.cluster.run("trip cache --reason test")
+        wait_for("the safe variant", lambda: served() == "on")
 
     def test_another_environment_is_not_answered_from_this_one(self) -> None:
         for name in ("everywhere", "staging"):

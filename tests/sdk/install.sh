@@ -12,9 +12,9 @@ git add .
 git -c user.name=test -c user.email=test@example.com commit --quiet --message SDKs
 
 cd "$work/app"
-python3 -m venv --without-pip venv
-"$FEATUREOPS_PYTHON" -m pip --quiet --disable-pip-version-check --python venv/bin/python \
-  install "featureops[in-process] @ git+file://localhost$work/source#subdirectory=nodes/sdk/python"
+"$FEATUREOPS_PYTHON" -m venv venv
+venv/bin/python -m pip --quiet --disable-pip-version-check \
+  install "featureops @ git+file://localhost$work/source#subdirectory=nodes/sdk/python"
 venv/bin/python -c 'import featureops; featureops.FeatureOpsProvider(in_process=True)'
 
 # The guide's command, in a project that installs no development tools.

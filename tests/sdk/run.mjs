@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { execFile, spawn } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, rmSync } from "node:fs";
-import { createServer } from "node:http";
+import { createServer, request as send } from "node:http";
 import { tmpdir } from "node:os";
 import { createInterface } from "node:readline";
 import { text } from "node:stream/consumers";
@@ -13,6 +13,7 @@ import { promisify } from "node:util";
 
 const [binary, size, python] = process.argv.slice(2);
 const nodes = size === "3" ? [1, 2, 3] : [1];
+const flags = ["python", "python-in-process", "node", "node-in-process"];
 const folder = mkdtempSync(`${tmpdir()}/featureops-sdk-`);
 const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("FEATUREOPS_")));
 const children = [];
@@ -54,7 +55,7 @@ async function cli(line, host = hosts[1]) {
 
 // A load balancer that loses the first response to every batch and sends the retry to another node.
 const answered = new Set();
-const proxy = await listen(async (request, response) => {
+async function balance(request, response) {
   // It does not stream, so the providers have no rules.
   if (request.url.startsWith("/down") || request.url.endsWith("/SyncFlags")) return response.writeHead(503).end();
   const body = await text(request);
@@ -65,6 +66,17 @@ const proxy = await listen(async (request, response) => {
   if (!batchId || answered.has(batchId)) return response.writeHead(answer.status, { "content-type": "application/json" }).end(content);
   answered.add(batchId);
   response.destroy();
+}
+const proxy = await listen(balance);
+
+// The same for the providers that evaluate in process, which need the stream of rules.
+const streamingProxy = await listen((request, response) => {
+  if (request.url !== "/flagd.sync.v1.FlagSyncService/SyncFlags") return balance(request, response);
+  const upstream = send(`http://${hosts[1]}${request.url}`, { method: "POST", headers: request.headers });
+  upstream.on("response", (answer) => answer.pipe(response.writeHead(answer.statusCode, answer.headers)));
+  upstream.on("error", () => response.destroy());
+  response.on("close", () => upstream.destroy());
+  request.pipe(upstream);
 });
 
 for (const node of nodes) {
@@ -75,7 +87,7 @@ for (const node of nodes) {
 }
 await cli("metric set revenue --kind mean --direction higher");
 await cli("flag set price --type number --variant a=2.0 --default a");
-for (const flag of ["python", "python-local", "node", "node-local"]) {
+for (const flag of flags) {
   await cli(`flag set ${flag} --type string --variant a=a --variant b=b --default a --safe a --rule plan="staff"->b`);
   await cli(`experiment create ${flag} --flag ${flag} --arm a --arm b --established b --primary-metric revenue`);
   await cli(`experiment start ${flag}`);
@@ -96,10 +108,10 @@ async function expectCounts(flag, served) {
 }
 
 const shops = [];
-for (const flag of ["python", "python-local", "node", "node-local"]) {
+for (const flag of flags) {
   const [program, script] = flag.startsWith("python") ? [python, "shop.py"] : [process.execPath, "shop.mjs"];
-  const port = flag.endsWith("local") ? [hosts[1].split(":")[1]] : [];
-  const child = start(program, [script, `http://${proxy.host}`, service, flag, ...port]);
+  const { host } = flag.endsWith("in-process") ? streamingProxy : proxy;
+  const child = start(program, [script, `http://${host}`, service, flag]);
   const exit = once(child, "exit").then(([code]) => assert.equal(code, 0, flag));
   shops.push({ flag, child, exit, served: JSON.parse((await once(createInterface(child.stdout), "line"))[0]) });
 }

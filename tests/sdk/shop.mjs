@@ -1,13 +1,13 @@
 // The Node.js counterpart of shop.py.
 import assert from "node:assert/strict";
 import { text } from "node:stream/consumers";
-import { FlagdProvider } from "@openfeature/flagd-provider";
 import { OpenFeature } from "@openfeature/server-sdk";
 import { FeatureOpsProvider } from "featureops/node";
 
-const [url, token, flag, port] = process.argv.slice(2);
-const local = port && new FlagdProvider({ host: "127.0.0.1", port, resolverType: "in-process", deadlineMs: 30_000 });
-const provider = new FeatureOpsProvider({ url, token, local, timeoutMs: 60_000 });
+const [url, token, flag] = process.argv.slice(2);
+const inProcess = flag.endsWith("in-process");
+assert.throws(() => new FeatureOpsProvider({ url, local: {} }), /unknown option 'local'/);
+const provider = new FeatureOpsProvider({ url, token, inProcess, timeoutMs: 60_000 });
 await OpenFeature.setProviderAndWait(provider);
 const client = OpenFeature.getClient();
 const users = Array.from({ length: 100 }, (_, n) => ({ targetingKey: `${flag}-${n}`, plan: n < 10 ? "staff" : "free" }));
@@ -27,4 +27,4 @@ await text(process.stdin);
 const awkward = { at: new Date(), huge: "x".repeat(9_000), big: 1n, cut: "\ud83d" };
 for (const user of users) client.track("revenue", user, { value: 2.5, ...awkward });
 // The sync stream keeps the process alive.
-if (local) await OpenFeature.close();
+if (inProcess) await OpenFeature.close();

@@ -1,4 +1,4 @@
-"""Usage: shop.py URL TOKEN FLAG [SYNC_PORT]. Serves 100 users, waits for a line, tracks, and exits without a flush."""
+"""Usage: shop.py URL TOKEN FLAG. Serves 100 users, waits for a line, tracks, and exits without a flush."""
 
 import json
 import sys
@@ -7,16 +7,11 @@ from decimal import Decimal
 
 from featureops import FeatureOpsProvider
 from openfeature import api
-from openfeature.contrib.provider.flagd import FlagdProvider
-from openfeature.contrib.provider.flagd.config import ResolverType
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.track import TrackingEventDetails
 
-url, token, flag, *port = sys.argv[1:]
-local = None
-if port:
-    local = FlagdProvider("127.0.0.1", int(port[0]), resolver_type=ResolverType.IN_PROCESS, deadline_ms=30_000)
-provider = FeatureOpsProvider(url, token=token, local=local, timeout=60)
+url, token, flag = sys.argv[1:]
+provider = FeatureOpsProvider(url, token=token, in_process=flag.endswith("in-process"), timeout=60)
 api.set_provider_and_wait(provider)
 client = api.get_client()
 users = [EvaluationContext(f"{flag}-{n}", {"plan": "staff" if n < 10 else "free"}) for n in range(100)]

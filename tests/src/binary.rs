@@ -1,20 +1,25 @@
 //! Locates the programs under test, and builds them if needed.
 //!
-//! `FEATUREOPS_BIN` names a binary to test, such as a release. The default is `target/<profile>/featureops`
-//! next to the test executable, which cargo rebuilds once per process so that it is never stale.
+//! `FEATUREOPS_BIN` names a binary to test, such as a release. The default is the one in Cargo's target folder,
+//! which Cargo rebuilds once per process so that it is never stale.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// The folder `target/<profile>` of this test executable, which Cargo puts below `target/<profile>/build`.
-fn profile_folder() -> PathBuf {
+/// The profile of this test executable, which Cargo puts below `<profile>/build`.
+fn profile() -> String {
     let executable = std::env::current_exe().unwrap();
     let build = executable.ancestors().find(|path| path.ends_with("build"));
-    build.unwrap().parent().unwrap().to_path_buf()
+    let folder = build.unwrap().parent().unwrap().file_name().unwrap();
+    match folder.to_str().unwrap() {
+        "debug" => "dev".to_owned(),
+        other => other.to_owned(),
+    }
 }
 
-fn cargo(arguments: &[&str]) {
+/// Runs Cargo in the repository, and returns the file with this name among those that it built.
+fn built_by_cargo(arguments: &[&str], name: &str) -> PathBuf {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     // The variables of the cargo that runs this test would give the inner one other fingerprints.
     let inherited = std::env::vars_os().map(|(name, _)| name).filter(|name| {
@@ -25,13 +30,25 @@ fn cargo(arguments: &[&str]) {
     for name in inherited {
         command.env_remove(name);
     }
-    let ended = command.args(arguments).output().unwrap();
+    command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/.."));
+    command
+        .args(arguments)
+        .args(["--quiet", "--message-format=json-render-diagnostics"]);
+    let ended = command.output().unwrap();
     assert!(
         ended.status.success(),
         "cargo {} failed:\n{}",
         arguments.join(" "),
         String::from_utf8_lossy(&ended.stderr)
     );
+
+    let messages = String::from_utf8(ended.stdout).unwrap();
+    messages
+        .lines()
+        .map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap())
+        .filter_map(|message| Some(PathBuf::from(message.pointer("/filenames/0")?.as_str()?)))
+        .find(|file| file.ends_with(name))
+        .unwrap_or_else(|| panic!("Cargo built no {name}"))
 }
 
 /// The binary `featureops`.
@@ -52,35 +69,17 @@ pub fn featureops() -> &'static Path {
             return named;
         }
 
-        let folder = profile_folder();
-        let target = folder.parent().unwrap().to_str().unwrap().to_owned();
-        let manifest = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .parent()
-            .unwrap()
-            .join("Cargo.toml");
-
-        let profile = match folder.file_name().unwrap().to_str().unwrap() {
-            "debug" => "dev",
-            other => other,
-        };
-
         // Selected as `cargo test --workspace` selects it; `cargo build` would compile dependencies with other features.
-        cargo(&[
+        let selection = [
             "test",
             "--no-run",
-            "--quiet",
-            "--manifest-path",
-            manifest.to_str().unwrap(),
             "--workspace",
             "--test",
             "binary",
             "--profile",
-            profile,
-            "--target-dir",
-            &target,
-        ]);
-
-        folder.join("featureops")
+            &profile(),
+        ];
+        built_by_cargo(&selection, "featureops")
     })
 }
 
@@ -91,17 +90,7 @@ pub fn featureops() -> &'static Path {
 pub fn interposer() -> &'static Path {
     static BUILT: OnceLock<PathBuf> = OnceLock::new();
     BUILT.get_or_init(|| {
-        let target = profile_folder().parent().unwrap().join("mirror");
-        let manifest = concat!(env!("CARGO_MANIFEST_DIR"), "/mirror/Cargo.toml");
-        cargo(&[
-            "build",
-            "--quiet",
-            "--release",
-            "--manifest-path",
-            manifest,
-            "--target-dir",
-            target.to_str().unwrap(),
-        ]);
-        target.join("release/libfeatureops_mirror.so")
+        let manifest = "--manifest-path=tests/mirror/Cargo.toml";
+        built_by_cargo(&["build", "--release", manifest], "libfeatureops_mirror.so")
     })
 }

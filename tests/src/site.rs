@@ -64,10 +64,16 @@ impl fmt::Display for Ended {
 /// twice before it has bound it.
 fn free_port() -> u16 {
     static NEXT: AtomicU64 = AtomicU64::new(0);
-    let first = Chance::new(u64::from(std::process::id())).below(20_000);
+    const PORTS_PER_SLOT: u64 = 2_000;
+    const SLOTS: u64 = 10;
+
+    // nextest runs each test in a process of its own, and numbers those that run at once.
+    let slot = std::env::var("NEXTEST_TEST_GLOBAL_SLOT").map_or(0, |slot| slot.parse().unwrap());
+    let lowest = 10_000 + slot % SLOTS * PORTS_PER_SLOT;
+    let first = Chance::new(u64::from(std::process::id())).below(PORTS_PER_SLOT);
     for _ in 0..1_000 {
         let turn = NEXT.fetch_add(1, Ordering::Relaxed);
-        let port = u16::try_from(10_000 + (first + turn) % 20_000).unwrap();
+        let port = u16::try_from(lowest + (first + turn) % PORTS_PER_SLOT).unwrap();
         if std::net::TcpListener::bind(("127.0.0.1", port)).is_ok() {
             return port;
         }

@@ -6,7 +6,7 @@ mod surrogate;
 
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use surrogate::Surrogate;
 
 const GLOBAL_CANDIDATES: usize = 512;
@@ -51,7 +51,7 @@ pub fn initial_design(dimensions: usize, count: usize, seed: u64) -> Vec<Vec<f64
     for _ in 0..dimensions {
         points.shuffle(&mut rng);
         for (cell, point) in points.iter_mut().enumerate() {
-            point.push((cell as f64 + rng.gen_range(0.25..0.75)) / count as f64);
+            point.push((cell as f64 + rng.random_range(0.25..0.75)) / count as f64);
         }
     }
     points
@@ -110,7 +110,9 @@ impl Problem<'_> {
             (self.snap)(
                 center
                     .iter()
-                    .map(|coordinate| (coordinate + rng.gen_range(-radius..radius)).clamp(0.0, 1.0))
+                    .map(|coordinate| {
+                        (coordinate + rng.random_range(-radius..radius)).clamp(0.0, 1.0)
+                    })
                     .collect(),
             )
         };

@@ -12,12 +12,11 @@
 
 pub mod adjusted;
 pub mod arm;
-#[doc(hidden)]
 pub mod arrivals;
 pub mod balance;
 pub mod bayes;
 pub mod bounded;
-pub(crate) mod comparison;
+pub mod comparison;
 pub mod distribution;
 pub mod effect;
 pub mod exact;
@@ -32,14 +31,6 @@ pub mod segments;
 pub mod sequential;
 pub mod sketch;
 pub mod winners_curse;
-
-/// Effects by the inverse-variance estimator, for programs that were written against it.
-pub mod running {
-    pub use super::comparison::Comparison;
-    pub use crate::retired::comparisons::{baseline, comparisons, of_tables};
-}
-
-pub use crate::retired::lines::{Adjustment, Line, contrasts};
 
 /// Error rate of an interval across all looks, for one arm and one metric.
 pub const ALPHA: f64 = 0.05;

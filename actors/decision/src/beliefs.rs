@@ -11,11 +11,9 @@ use crate::best::{Posterior, largest, probability_best};
 use crate::cells::Table;
 use crate::confidence::{one_sided_evidence, planned_for_pair, ratio};
 use crate::error::InputError;
-use crate::inputs::{
-    contenders, follow_up, has_current_rules, is_balanced, is_excluded, is_retired,
-};
-use crate::means::{Cohorts, Estimator};
-use crate::moments::{Scope, metric_of};
+use crate::estimator::ledger::Cohorts;
+use crate::inputs::{auto_promotes, contenders, has_phases, is_balanced, is_excluded, is_retired};
+use crate::moments::metric_of;
 use crate::posteriors::posteriors;
 use crate::{drift, timing};
 
@@ -24,13 +22,10 @@ const EXPLORATION_PROVEN: f64 = 0.1;
 const LEADER_ALPHA: f64 = 0.05;
 /// Shares of the newest users that are tested against the rest for drift.
 const WINDOWS: [f64; 6] = [0.75, 0.5, 0.35, 0.25, 0.125, 0.0625];
-const DRIFT_Z: f64 = 2.5;
-/// With delayed outcomes this test is the only one for drift, and young cohorts give it less to go on.
-const DRIFT_Z_DELAYED: f64 = 2.0;
 const DRIFT_USERS_MIN: f64 = 30.0;
 /// If the metric's level changes by more than this factor, the users have changed, which is no drift.
 const AUDIENCE_FACTOR: f64 = 2.0;
-/// From `rules_version` 3: conversions that the arms need together before traffic moves.
+/// Conversions that the arms need together before traffic moves.
 const EVENTS_MIN: f64 = 20.0;
 
 /// What the policy believes about the primary metric.
@@ -49,7 +44,6 @@ pub struct Beliefs {
     pub(crate) dropped: usize,
     /// The weight of recent cohorts against all of them, from 0 to 1.
     pub(crate) drift: f64,
-    pub(crate) estimator: Estimator,
 }
 
 /// An arm's mean, signed so that more is better.
@@ -59,20 +53,16 @@ struct Estimate {
     users: f64,
 }
 
-fn estimates(
-    cohorts: &Cohorts,
-    range: Range<usize>,
-    sign: f64,
-) -> Result<Vec<Estimate>, InputError> {
-    let Some(adjusted) = (cohorts.means)(range)? else {
-        return Ok(Vec::new());
+fn estimates(cohorts: &Cohorts, range: Range<usize>, sign: f64) -> Vec<Estimate> {
+    let Some(adjusted) = cohorts.means(range) else {
+        return Vec::new();
     };
     let arms = adjusted.arms.iter().map(|arm| Estimate {
         mean: sign * arm.mean,
         variance: arm.variance.max(adjusted.unit_variance / arm.units),
         users: arm.units,
     });
-    Ok(arms.collect())
+    arms.collect()
 }
 
 /// By how many standard errors the gap between the earlier and the later leader has changed.
@@ -91,8 +81,8 @@ fn reversal(earlier: &[Estimate], later: &[Estimate]) -> Option<f64> {
         .then(|| (scale * (a.mean - b.mean) + c.mean - d.mean) / error)
 }
 
-/// The clearest change of the best arm with a z above `least`: that z, and the first cohort after it. Cohort 0 if there is none.
-fn change_point(cohorts: &Cohorts, sign: f64, least: f64) -> Result<(f64, usize), InputError> {
+/// The clearest change of the best arm that is not ignored: its z, and the first cohort after it. Cohort 0 if there is none.
+fn change_point(cohorts: &Cohorts, sign: f64) -> (f64, usize) {
     let mut total = 0.0;
     let cumulative: Vec<f64> = cohorts
         .table
@@ -105,15 +95,15 @@ fn change_point(cohorts: &Cohorts, sign: f64, least: f64) -> Result<(f64, usize)
         .collect();
 
     let of = |range| estimates(cohorts, range, sign);
-    let mut best = (least, 0);
+    let mut best = (drift::LEAST_Z, 0);
     for window in WINDOWS {
         let at = cumulative.partition_point(|users| *users <= (1.0 - window) * total);
-        if let Some(z) = reversal(&of(0..at)?, &of(at..cumulative.len())?).filter(|z| *z > best.0) {
+        if let Some(z) = reversal(&of(0..at), &of(at..cumulative.len())).filter(|z| *z > best.0) {
             best = (z, at);
         }
     }
 
-    Ok(best)
+    best
 }
 
 /// Whether the users from this cohort on are of another kind than the earlier ones, as when regulars enrolled first.
@@ -161,19 +151,12 @@ pub(crate) fn chances_of_contenders(
 ///
 /// # Errors
 /// When the inputs are inconsistent.
-pub(crate) fn beliefs(
-    inputs: &v1::DecisionInputs,
-    estimator: Estimator,
-) -> Result<Option<Beliefs>, InputError> {
+pub(crate) fn beliefs(inputs: &v1::DecisionInputs) -> Result<Option<Beliefs>, InputError> {
     let metric = metric_of(inputs, v1::Role::Primary)?;
     let inputs = &*crate::loads::source_of(inputs, metric);
     let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
     let unbiased = timing::unbiased_cohorts(inputs);
-    let all = (estimator.cohorts)(
-        unbiased.as_deref().unwrap_or(inputs),
-        metric,
-        Scope::Learner,
-    )?;
+    let all = Cohorts::of(unbiased.as_deref().unwrap_or(inputs), metric)?;
 
     // Before the first event the prior alone would favor the arm with fewer users.
     if all
@@ -192,26 +175,19 @@ pub(crate) fn beliefs(
             .as_ref()
             .is_some_and(|optimizer| optimizer.delayed_outcomes);
 
-    if follow_up(inputs).is_none() {
-        let (_, dropped) =
-            change_point(&all, sign, if delayed { DRIFT_Z_DELAYED } else { DRIFT_Z })?;
-        return beliefs_since(inputs, &all, dropped, delayed, estimator);
-    }
-
-    if primary_events(inputs, &all.table) < EVENTS_MIN {
+    if primary_events(inputs, &all.table).is_some_and(|events| events < EVENTS_MIN) {
         return Ok(None);
     }
-    let steady = beliefs_since(inputs, &all, 0, delayed, estimator)?;
+    let steady = beliefs_since(inputs, &all, 0, delayed)?;
 
     // This policy is there to reach the verdict on all users, so it never follows recent ones alone.
     if is_balanced(inputs) {
         return Ok(steady);
     }
-    let (z, dropped) = change_point(&all, sign, drift::LEAST_Z)?;
-    let has_drifted =
-        dropped > 0 && !(has_current_rules(inputs) && is_other_audience(&all.table, dropped));
+    let (z, dropped) = change_point(&all, sign);
+    let has_drifted = dropped > 0 && !is_other_audience(&all.table, dropped);
     let recent = if has_drifted {
-        beliefs_since(inputs, &all, dropped, delayed, estimator)?
+        beliefs_since(inputs, &all, dropped, delayed)?
     } else {
         None
     };
@@ -239,24 +215,14 @@ pub(crate) fn beliefs(
     }))
 }
 
-fn primary_events(inputs: &v1::DecisionInputs, table: &Table) -> f64 {
-    let counted = inputs
-        .strata
-        .iter()
-        .flat_map(|cohort| &cohort.arms)
-        .map(|cell| cell.primary_events as f64)
-        .sum();
+/// `None` if they were not counted, as for a sum in an experiment without phases.
+fn primary_events(inputs: &v1::DecisionInputs, table: &Table) -> Option<f64> {
     if table.proportion {
-        return libm::round(
-            table
-                .strata
-                .iter()
-                .flatten()
-                .map(|cell| cell.units * cell.mean)
-                .sum(),
-        );
+        let cells = table.strata.iter().flatten();
+        return Some(libm::round(cells.map(|cell| cell.units * cell.mean).sum()));
     }
-    counted
+    let cells = inputs.strata.iter().flat_map(|cohort| &cohort.arms);
+    has_phases(inputs).then(|| cells.map(|cell| cell.primary_events as f64).sum())
 }
 
 /// The beliefs without the first `dropped` cohorts.
@@ -265,14 +231,13 @@ fn beliefs_since(
     all: &Cohorts,
     dropped: usize,
     delayed: bool,
-    estimator: Estimator,
 ) -> Result<Option<Beliefs>, InputError> {
     let metric = metric_of(inputs, v1::Role::Primary)?;
     let sign = if metric.lower_is_better { -1.0 } else { 1.0 };
     let Some(mut posteriors) = posteriors(all, dropped, inputs.learner.as_ref())? else {
         return Ok(None);
     };
-    let arms = estimates(all, dropped..all.table.strata.len(), sign)?;
+    let arms = estimates(all, dropped..all.table.strata.len(), sign);
     for (posterior, arm) in posteriors.iter_mut().zip(&arms) {
         if let Posterior::Normal { sd, .. } = posterior
             && arm.variance.is_finite()
@@ -299,12 +264,7 @@ fn beliefs_since(
             .all(|(at, other)| at == leader || is_out(at) || beats(best, other))
     });
 
-    let ships = inputs
-        .optimizer
-        .as_ref()
-        .is_some_and(|optimizer| optimizer.auto_promote);
-
-    let needs_evidence = ships || metric.kind() != v1::metric::Kind::Proportion;
+    let needs_evidence = auto_promotes(inputs) || metric.kind() != v1::metric::Kind::Proportion;
     let exploration = if proven || !needs_evidence {
         EXPLORATION_PROVEN
     } else {
@@ -320,6 +280,5 @@ fn beliefs_since(
         cautious,
         dropped,
         drift: 0.0,
-        estimator,
     }))
 }

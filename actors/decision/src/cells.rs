@@ -3,7 +3,7 @@
 /// One arm in one stratum.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
 pub struct Cell {
-    /// Exposed units; fractional only after a discount.
+    /// Exposed units.
     pub units: f64,
     /// Mean per unit, in the metric's unit.
     pub mean: f64,

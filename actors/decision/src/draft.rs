@@ -170,7 +170,6 @@ pub fn units_to_plan(draft: Draft<'_>) -> Option<u64> {
 }
 
 /// Like [`units_to_plan`], for another power than the usual one.
-#[doc(hidden)]
 #[must_use]
 pub fn units_to_plan_for_power(mut draft: Draft<'_>, power: f64) -> Option<u64> {
     draft.planned = crate::confidence::planned(0);

@@ -1,4 +1,4 @@
-//! How far signs of drift may move traffic, from `rules_version` 3.
+//! How far signs of drift may move traffic.
 //!
 //! Drift is tested at every look and at several points in time, so weak signs of it appear by chance in most experiments.
 //! They then rest on the few recent users of arms that have little traffic. Acting on them fully would take a proven leader's

@@ -11,7 +11,7 @@
 //!   split that is the variance of the randomization test, whose sum is sub-Gaussian for any outcomes and any sample size.
 
 pub(crate) mod interval;
-pub(crate) mod ledger;
+pub mod ledger;
 mod moments;
 
 use std::collections::BTreeMap;

@@ -15,11 +15,9 @@ use std::collections::BTreeMap;
 use featureops_proto::v1;
 
 use crate::error::InputError;
-use crate::estimator::ledger::ESTIMATOR;
-use crate::guardrails::{Judgement, LIMIT_BASIS_POINTS, UNITS_MIN, judge};
-use crate::inputs::{fewest_users, holdout_arm, is_retired, variant};
-use crate::means::Estimator;
-use crate::moments::{Scope, both};
+use crate::guardrails::{Judgement, judge};
+use crate::inputs::{LIMIT_BASIS_POINTS, fewest_users, holdout_arm, is_retired, variant};
+use crate::moments::both;
 use crate::number::amount;
 use crate::weights::WHOLE;
 
@@ -28,28 +26,13 @@ pub(crate) const POLICY: &str = "guardrail/3";
 /// The error of each of the three tests, over all looks, arms and guardrails.
 pub(crate) const ALPHA: f64 = 0.01;
 const RISK_RATIOS: [f64; 6] = [1.25, 1.6, 2.5, 5.0, 15.0, 100.0];
+/// Default minimum units per arm.
+const UNITS_MIN: u64 = 1_000;
 const EARLY_UNITS: u64 = 50;
 const EARLY_FACTOR: f64 = 100.0;
 /// An arm is under suspicion from this likelihood ratio on, or from this many standard errors.
 const SUSPICIOUS_RATIO: f64 = 5.0;
 const SUSPICIOUS_Z: f64 = 2.0;
-
-/// A version of the guardrail policy.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Guardrails {
-    /// Name and version in the records.
-    pub policy: &'static str,
-    pub estimator: Estimator,
-    /// The test on users with an event weights cohorts by their events. Its findings then also need the estimate to agree.
-    pub checks_counts: bool,
-}
-
-/// The current version.
-pub(crate) const GUARDRAILS: Guardrails = Guardrails {
-    policy: POLICY,
-    estimator: ESTIMATOR,
-    checks_counts: true,
-};
 
 /// Evidence that an arm harms a guardrail by more than its limit. It is at least enough for suspicion.
 #[derive(Debug, Clone, PartialEq)]
@@ -271,7 +254,7 @@ impl Guardrail<'_> {
     }
 
     fn of_proportions(&self) -> Result<Vec<Harm>, InputError> {
-        let table = both(self.inputs, self.metric, Scope::Generation)?.plain;
+        let table = both(self.inputs, self.metric)?.plain;
         let test = |arm: usize| {
             let (side, other) = if self.metric.lower_is_better {
                 (arm, 0)
@@ -355,10 +338,7 @@ impl Guardrail<'_> {
 }
 
 /// Everything in the ledger that puts an arm under suspicion, closest to a trip first.
-pub(crate) fn in_ledger(
-    inputs: &v1::DecisionInputs,
-    guardrails: Guardrails,
-) -> Result<Vec<Harm>, InputError> {
+pub(crate) fn in_ledger(inputs: &v1::DecisionInputs) -> Result<Vec<Harm>, InputError> {
     let metrics = || {
         inputs
             .metrics
@@ -367,7 +347,7 @@ pub(crate) fn in_ledger(
     };
 
     let comparisons = (metrics().count() * inputs.arms.len().saturating_sub(1)).max(1);
-    let judgements = judge(inputs, guardrails.estimator)?;
+    let judgements = judge(inputs)?;
     let mut found = Vec::new();
     for metric in metrics().filter(|metric| !crate::loads::lacks_rows(inputs, &metric.metric)) {
         let inputs = &*crate::loads::source_of(inputs, metric);
@@ -387,11 +367,11 @@ pub(crate) fn in_ledger(
         );
 
         if metric.kind() == v1::metric::Kind::Proportion {
+            // This test weights cohorts by their events, so its findings also need the estimate to agree.
             let is_refuted = |harm: &Harm| {
-                guardrails.checks_counts
-                    && metric_judgements.clone().any(|judgement| {
-                        judgement.arm == harm.arm && judgement.harm <= judgement.limit
-                    })
+                metric_judgements
+                    .clone()
+                    .any(|judgement| judgement.arm == harm.arm && judgement.harm <= judgement.limit)
             };
 
             found.extend(
@@ -418,15 +398,12 @@ pub(crate) fn in_ledger(
 /// The trips that the live counts of all users call for, if the experiment excludes segments.
 ///
 /// The history's sums are up to minutes old, and have no recent events. An exclusion must never delay a trip.
-pub(crate) fn among_everyone(
-    inputs: &v1::DecisionInputs,
-    guardrails: Guardrails,
-) -> Result<Vec<Harm>, InputError> {
+pub(crate) fn among_everyone(inputs: &v1::DecisionInputs) -> Result<Vec<Harm>, InputError> {
     let Some(everyone) = crate::loads::with_excluded(inputs) else {
         return Ok(Vec::new());
     };
 
-    let mut found = in_ledger(&everyone, guardrails)?;
+    let mut found = in_ledger(&everyone)?;
     found.retain(|harm| harm.trips() && !crate::loads::reads_history(&everyone, &harm.metric));
     for harm in &mut found {
         harm.text.push_str(" This counts the excluded users too.");

@@ -29,13 +29,10 @@ use featureops_proto::v1;
 
 use crate::blocks::CROSSED_SHARE_MAX;
 use crate::confidence::planned;
-pub use crate::finding::Finding;
-use crate::finding::of_blocks;
-pub use crate::inputs::is_non_negative;
+use crate::finding::{Finding, of_blocks};
 use crate::number::ten_digits;
 use crate::result::findings::dominated;
 use crate::result::users::has_planned_size;
-use crate::rules::Rules;
 use crate::{quality, sums};
 
 /// A few reads are always under way at a stop. More than this many and this share of the users are reported.
@@ -84,7 +81,6 @@ pub struct Evidence<'a> {
 
 /// Whether so many users saw two variants that a fixed split cannot explain it.
 #[must_use]
-#[doc(hidden)]
 pub fn is_crossing_a_fault(inputs: &v1::DecisionInputs) -> bool {
     let share = inputs.crossed_units as f64 / inputs.exposed_units.max(1) as f64;
     inputs.optimizer.is_some()
@@ -178,11 +174,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
     }
 
     let inputs = evidence.inputs;
-    found.extend(quality::findings(
-        inputs,
-        evidence.verdicts,
-        Rules::of(inputs).estimator,
-    ));
+    found.extend(quality::findings(inputs, evidence.verdicts));
 
     let variants: Vec<String> = inputs.arms.iter().map(|arm| arm.variant.clone()).collect();
     found.extend(
@@ -199,7 +191,7 @@ pub fn findings(evidence: &Evidence<'_>) -> Vec<Finding> {
 /// The first finding about metric events that forbids a verdict and stops the optimizer.
 #[must_use]
 pub fn blocking_event_problem(inputs: &v1::DecisionInputs) -> Option<Finding> {
-    quality::block(inputs, Rules::of(inputs).estimator)
+    quality::block(inputs)
 }
 
 /// A test for one look, read before its horizon: it finds effects that are not there more often than it says.

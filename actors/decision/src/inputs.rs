@@ -1,10 +1,12 @@
 //! What a decision's inputs say about the experiment, before any statistics.
 
-use featureops_proto::internal::levels;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Kind;
 
 use crate::moments::metric_of;
+
+/// A guardrail's default limit of relative harm.
+pub(crate) const LIMIT_BASIS_POINTS: u32 = 500;
 
 pub(crate) fn variant(inputs: &v1::DecisionInputs, arm: usize) -> &str {
     inputs.arms.get(arm).map_or("", |arm| &arm.variant)
@@ -65,9 +67,31 @@ pub fn direction(inputs: &v1::DecisionInputs) -> f64 {
     }
 }
 
-/// `None` for experiments started below feature level 5.
+/// `None` for an experiment without phases.
 pub(crate) fn follow_up(inputs: &v1::DecisionInputs) -> Option<&v1::FollowUpInputs> {
     inputs.optimizer.as_ref()?.follow_up.as_ref()
+}
+
+/// Whether the experiment has phases, and counts conversions by attribution window.
+///
+/// Without them its result counts users whose window is open, which favors a variant that only converts sooner. So such an
+/// experiment only proposes growth.
+#[must_use]
+pub fn has_phases(inputs: &v1::DecisionInputs) -> bool {
+    follow_up(inputs).is_some()
+}
+
+/// Whether a winner may ship without a person's approval.
+#[must_use]
+pub fn auto_promotes(inputs: &v1::DecisionInputs) -> bool {
+    let optimizer = inputs.optimizer.as_ref();
+    has_phases(inputs) && optimizer.is_some_and(|optimizer| optimizer.auto_promote)
+}
+
+/// The confirmation phase under way. An experiment without phases ignores a stored one, because a person ships its winner.
+pub(crate) fn confirmation(inputs: &v1::DecisionInputs) -> Option<&v1::Confirmation> {
+    follow_up(inputs)?;
+    inputs.optimizer.as_ref()?.confirmation.as_ref()
 }
 
 /// The time up to which users have been followed.
@@ -181,16 +205,6 @@ pub fn is_non_negative(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) ->
     }
 }
 
-/// The `rules_version` from which an experiment has the current estimator and policies.
-pub const RULES_VERSION: u32 = levels::AUTOPILOT_RULES;
-
-pub(crate) fn has_current_rules(inputs: &v1::DecisionInputs) -> bool {
-    inputs
-        .optimizer
-        .as_ref()
-        .is_some_and(|optimizer| optimizer.rules_version >= RULES_VERSION)
-}
-
 /// Whether the experiment has the allocation that decides soonest, as under `--autopilot` and in campaigns.
 #[must_use]
 pub fn is_balanced(inputs: &v1::DecisionInputs) -> bool {
@@ -199,12 +213,10 @@ pub fn is_balanced(inputs: &v1::DecisionInputs) -> bool {
     })
 }
 
-/// Whether the experiment has those rules. A campaign's rounds do not.
+/// Whether the autopilot may ship at its verdict, and remove a harmful variant alone. A campaign's rounds may not.
 pub(crate) fn is_direct_autopilot(inputs: &v1::DecisionInputs) -> bool {
-    let has_rules = |optimizer: &v1::OptimizerInputs| {
-        optimizer.rules_version >= levels::DIRECT_SHIP_RULES && !optimizer.in_campaign
-    };
-    is_balanced(inputs) && inputs.optimizer.as_ref().is_some_and(has_rules)
+    let optimizer = inputs.optimizer.as_ref();
+    is_balanced(inputs) && optimizer.is_some_and(|optimizer| !optimizer.in_campaign)
 }
 
 /// Whether the arm gets no new users, because it is unlikely to be best.

@@ -66,27 +66,6 @@ impl Matrix {
             .collect()
     }
 
-    /// `self * middle * self` for symmetric `self`.
-    #[must_use]
-    pub fn sandwich(&self, middle: &Self) -> Self {
-        self.times(middle).times(self)
-    }
-
-    fn times(&self, other: &Self) -> Self {
-        let mut product = Self::zero(self.size);
-        for row in 0..self.size {
-            for inner in 0..self.size {
-                let factor = self.at(row, inner);
-                if factor != 0.0 {
-                    for column in 0..self.size {
-                        product.add(row, column, factor * other.at(inner, column));
-                    }
-                }
-            }
-        }
-        product
-    }
-
     /// The inverse of a symmetric positive definite matrix by Cholesky; `None` when it is not, within 1e-12 of its diagonal.
     #[must_use]
     pub fn inverse(&self) -> Option<Self> {

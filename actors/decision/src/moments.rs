@@ -17,7 +17,7 @@
 
 use featureops_proto::v1;
 
-pub use crate::cells::{Cell, Table};
+use crate::cells::{Cell, Table};
 use crate::covariates::{Beside, checked, take};
 use crate::error::InputError;
 
@@ -27,17 +27,6 @@ pub const ARMS_MAX: usize = 32;
 pub const STRATA_MAX: usize = 256;
 /// Units beyond which a cell's count no longer matters and floating point begins to.
 const UNITS_MAX: f64 = 1e12;
-
-/// Which strata a table takes.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Scope {
-    /// Those of the running generation, as decisions do.
-    Generation,
-    /// Those of the running generation, within the learner's window and discounted by age, as the policy does.
-    Learner,
-    /// All, as the final analysis does.
-    Everything,
-}
 
 /// The first metric of a role.
 ///
@@ -54,20 +43,16 @@ pub fn metric_of(
         .ok_or(InputError::Metric("none has the needed role"))
 }
 
-/// The table of one metric, adjusted by the experiment's covariates where it has any and they can be learned: what decisions rest
-/// on. Strata without units are left out.
+/// The table of one metric in the running generation, adjusted by the experiment's covariates where it has any and they can be
+/// learned. Strata without units are left out.
 ///
 /// # Errors
 /// When lengths differ or the moments contradict themselves.
-pub fn table(
-    inputs: &v1::DecisionInputs,
-    metric: &v1::MetricInput,
-    scope: Scope,
-) -> Result<Table, InputError> {
+pub fn table(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Result<Table, InputError> {
     if inputs.covariates.is_empty() {
-        return plain(inputs, metric, scope);
+        return plain(inputs, metric);
     }
-    let both = both(inputs, metric, scope)?;
+    let both = both(inputs, metric)?;
     Ok(both.adjusted.map_or(both.plain, |(table, _)| table))
 }
 
@@ -84,12 +69,8 @@ pub struct Both {
 ///
 /// # Errors
 /// As [`table`].
-pub fn both(
-    inputs: &v1::DecisionInputs,
-    metric: &v1::MetricInput,
-    scope: Scope,
-) -> Result<Both, InputError> {
-    let plain = plain(inputs, metric, scope)?;
+pub fn both(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Result<Both, InputError> {
+    let plain = plain(inputs, metric)?;
     if checked(inputs)?.is_empty() {
         return Ok(Both {
             plain,
@@ -97,8 +78,8 @@ pub fn both(
         });
     }
 
-    let (arms, rows) = rows(inputs, metric, scope, true)?;
-    let shown: Vec<&v1::Stratum> = rows.iter().map(|(_, stratum, _)| *stratum).collect();
+    let (arms, rows) = rows(inputs, metric, true)?;
+    let shown: Vec<&v1::Stratum> = rows.iter().map(|(stratum, _)| *stratum).collect();
     let (mut strata, lines) = linearised(arms, rows);
     let mut beside = Vec::with_capacity(strata.len());
     for ((stratum, cells), lines) in shown.iter().zip(&strata).zip(&lines) {
@@ -108,7 +89,7 @@ pub fn both(
     }
 
     let by_unit = if metric.capped || plain.proportion {
-        Some(linearised(arms, self::rows(inputs, metric, scope, false)?.1).0)
+        Some(linearised(arms, self::rows(inputs, metric, false)?.1).0)
     } else {
         None
     };
@@ -127,12 +108,8 @@ pub fn both(
     })
 }
 
-fn plain(
-    inputs: &v1::DecisionInputs,
-    metric: &v1::MetricInput,
-    scope: Scope,
-) -> Result<Table, InputError> {
-    let (arms, rows) = rows(inputs, metric, scope, false)?;
+fn plain(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Result<Table, InputError> {
+    let (arms, rows) = rows(inputs, metric, false)?;
     Ok(finished(
         arms,
         linearised(arms, rows).0,
@@ -150,15 +127,14 @@ fn finished(arms: usize, mut strata: Vec<Vec<Cell>>, proportion: bool) -> Table 
     }
 }
 
-/// A stratum, how much of it is kept, and what it says of the metric.
-type Rows<'a> = Vec<(f64, &'a v1::Stratum, Row)>;
+/// Each stratum, and what it says of the metric.
+type Rows<'a> = Vec<(&'a v1::Stratum, Row)>;
 
-/// Arms, and the strata of the scope. `clustered`: moments that a metric keeps by unit are read as those of clusters, as those
+/// Arms, and the running generation's strata. `clustered`: moments that a metric keeps by unit are read as those of clusters, as those
 /// of its products with covariates are.
 fn rows<'a>(
     inputs: &'a v1::DecisionInputs,
     metric: &v1::MetricInput,
-    scope: Scope,
     clustered: bool,
 ) -> Result<(usize, Rows<'a>), InputError> {
     let arms = inputs.arms.len();
@@ -177,16 +153,7 @@ fn rows<'a>(
 
     let mut strata = Vec::with_capacity(inputs.strata.len());
     for stratum in &inputs.strata {
-        if scope != Scope::Everything && stratum.generation != inputs.generation {
-            continue;
-        }
-        let keep = if scope == Scope::Learner {
-            kept(inputs, stratum)
-        } else {
-            1.0
-        };
-
-        if keep <= 0.0 {
+        if stratum.generation != inputs.generation {
             continue;
         }
         if stratum.arms.len() != arms {
@@ -218,7 +185,7 @@ fn rows<'a>(
             }
         };
 
-        strata.push((keep, stratum, row));
+        strata.push((stratum, row));
     }
 
     Ok((arms, strata))
@@ -261,7 +228,7 @@ fn read_beside(
         return Ok(beside);
     }
 
-    // Of an old stratum only a part is kept.
+    // A cell counts at most `UNITS_MAX` units.
     let keep = cell.units / arm.units as f64;
     let product = |left: u32, right: u32| {
         let cross = arm
@@ -305,24 +272,6 @@ fn read_beside(
     }
 
     Ok(beside)
-}
-
-/// How much of a stratum the learner's record keeps: 0 outside the window, discount ^ hours since its end inside.
-fn kept(inputs: &v1::DecisionInputs, stratum: &v1::Stratum) -> f64 {
-    let Some(learner) = &inputs.learner else {
-        return 1.0;
-    };
-    if stratum.start_minute < learner.window_start_minute {
-        return 0.0;
-    }
-    // 0 is what an absent field reads as.
-    if learner.discount_millionths == 0 || learner.discount_millionths >= 1_000_000 {
-        return 1.0;
-    }
-    let end_ms =
-        (i64::from(stratum.start_minute) + i64::from(stratum.minutes)).saturating_mul(60_000);
-    let age_hours = inputs.log_time_ms.saturating_sub(end_ms).max(0) as f64 / 3_600_000.0;
-    libm::pow(f64::from(learner.discount_millionths) / 1e6, age_hours)
 }
 
 enum Row {
@@ -655,15 +604,15 @@ fn reference(cells: &[RatioCell]) -> Option<(f64, f64)> {
 fn linearised(arms: usize, rows: Rows<'_>) -> (Vec<Vec<Cell>>, Vec<Vec<Line>>) {
     // Per arm: own denominators, those its strata would give, and own numerators less those its strata would give.
     let mut totals = vec![(0.0_f64, 0.0_f64, 0.0_f64); arms];
-    for (keep, _, row) in &rows {
+    for (_, row) in &rows {
         let Row::Ratio(cells) = row else { continue };
         let Some((ratio, mean_denominator)) = reference(cells) else {
             continue;
         };
         for (cell, (denominator, expected, excess)) in cells.iter().zip(&mut totals) {
-            *denominator += keep * cell.denominator;
-            *expected += keep * cell.units * mean_denominator;
-            *excess += keep * (cell.numerator - ratio * cell.denominator);
+            *denominator += cell.denominator;
+            *expected += cell.units * mean_denominator;
+            *excess += cell.numerator - ratio * cell.denominator;
         }
     }
 
@@ -673,17 +622,16 @@ fn linearised(arms: usize, rows: Rows<'_>) -> (Vec<Vec<Cell>>, Vec<Vec<Line>>) {
     };
 
     rows.into_iter()
-        .map(|(keep, _, row)| match row {
+        .map(|(_, row)| match row {
             Row::Plain(mut cells) => {
                 for cell in &mut cells {
-                    let units = (cell.units * keep).min(UNITS_MAX);
+                    let units = cell.units.min(UNITS_MAX);
                     cell.squares *= if cell.units > 0.0 {
                         units / cell.units
                     } else {
                         0.0
                     };
 
-                    cell.clusters *= keep;
                     cell.units = units;
                 }
 
@@ -706,12 +654,12 @@ fn linearised(arms: usize, rows: Rows<'_>) -> (Vec<Vec<Cell>>, Vec<Vec<Line>>) {
                         let arm_ratio = ratio + excess / denominator;
                         let squares = cell.numerator_squares - 2.0 * arm_ratio * cell.products
                             + arm_ratio * arm_ratio * cell.denominator_squares;
-                        let units = (cell.units * keep).min(UNITS_MAX);
+                        let units = cell.units.min(UNITS_MAX);
                         let cell = Cell {
                             units,
                             mean,
                             squares: squares.max(0.0) / (divisor * divisor) * (units / cell.units),
-                            clusters: cell.clusters * keep,
+                            clusters: cell.clusters,
                         };
 
                         (

@@ -15,6 +15,7 @@
 //!    arms, A4 and A5 applied; a promotion is applied only at A5 after its confirmation; otherwise it is proposed, as is
 //!    a ramp's step that takes an approval.
 //!    What waits for a person is not proposed again unless 500 basis points differ or 60 seconds have passed.
+//! 6. An experiment without phases only proposes growth, at any level, and new shares at most once a day.
 //!
 //! The replicated state enforces all of this again. Everything the owner must know is in the view: a new owner that has
 //! seen one view decides as the old one would. What it holds beyond that (the change in flight, a
@@ -22,20 +23,22 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::decision::{Action as Kind, Status};
 use featureops_proto::v1::{self, AutonomyLevel};
 use featureops_proto::{ErrorCode, log, timestamp};
 
 use crate::blocks::blocks;
 use crate::chance::Chance;
-use crate::inputs::{configuration, is_balanced, is_excluded, is_fresh, variant};
+use crate::inputs::{
+    auto_promotes, configuration, has_phases, is_balanced, is_excluded, is_fresh, variant,
+};
 use crate::policies::evidence::{Evidence, Trainer};
-use crate::policies::{balanced, ending, promotion, ramp};
-use crate::result::Judgement;
+use crate::policies::{balanced, bandit, ending, promotion, ramp, removal, search, trip};
+use crate::records::growth;
+use crate::result::breaches::harms;
 use crate::result::findings::missed_events;
-use crate::retired::thompson::{self, Verdict};
-use crate::retired::{guardrail, record, winner};
-use crate::rules::{self, Rules};
+use crate::result::{Judgement, assess, judge};
 use crate::weights::moved;
 
 /// How often an experiment's owner, the actor that decides about it, may act.
@@ -317,12 +320,7 @@ impl Owner {
             return Err(Wait::Quiet);
         }
         let inputs = &view.inputs;
-        let trip = match inputs.optimizer {
-            Some(_) => rules::trip(inputs, &rules::harms(inputs)?),
-            None => guardrail::trip(inputs)?.map(|judgement| record::trip(inputs, &judgement)),
-        };
-
-        if let Some(trip) = trip {
+        if let Some(trip) = trip::decide(inputs, &harms(inputs)?) {
             if !is_paused && let Some(retirement) = self.retire(view)? {
                 return Ok(retirement);
             }
@@ -356,7 +354,7 @@ impl Owner {
             > now;
 
         let may_remove = view.protection >= AutonomyLevel::A3Guarded;
-        let removal = match rules::removal(&view.inputs) {
+        let removal = match removal::decide(&view.inputs) {
             Ok(removal) if may_remove => removal,
             _ => None,
         };
@@ -373,8 +371,8 @@ impl Owner {
             return Err(Wait::Quiet);
         }
         let decision = removal.or_else(|| {
-            let found = rules::assess(&view.inputs).ok()?;
-            rules::retirement(&Evidence::of(&view.inputs, &found)?).ok()?
+            let found = assess(&view.inputs).ok()?;
+            search::retirement(&Evidence::of(&view.inputs, &found)?).ok()?
         });
 
         let status = Status::Applied as i32;
@@ -395,12 +393,15 @@ impl Owner {
             ));
         }
 
+        if Self::has_asked_today(view) {
+            return Err(Wait::Quiet);
+        }
         if is_balanced(&view.inputs) {
             return balanced::decide(&view.inputs, judged)?.ok_or(Wait::Quiet);
         }
         let assessment = &judged.assessment;
         let Some(evidence) = Evidence::of(&view.inputs, assessment) else {
-            return rules::reallocation(&view.inputs, assessment)?.ok_or(Wait::Quiet);
+            return bandit::decide(&view.inputs, assessment)?.ok_or(Wait::Quiet);
         };
 
         // A model that was only proposed leaves the state as it was, and would be fitted again at every tick.
@@ -433,12 +434,7 @@ impl Owner {
     /// `None` means that there is nothing to submit.
     fn protect(&self, view: &FrozenView, decision: v1::Decision) -> Option<v1::Decision> {
         let status = status_of(view.protection, AutonomyLevel::A3Guarded)?;
-        let status = if status == Status::Applied && decision.needs_approval {
-            Status::Proposed
-        } else {
-            status
-        };
-
+        let status = status_with_approval(status, decision.needs_approval);
         if status != Status::Applied
             && self.is_repeated(
                 view,
@@ -474,9 +470,7 @@ impl Owner {
         if let Some(block) = blocks.iter().find(|block| block.stops_learning()) {
             return Err(Wait::Because(block.text()));
         }
-        if let Some(finding) =
-            crate::quality::block(&view.inputs, Rules::of(&view.inputs).estimator)
-        {
+        if let Some(finding) = crate::quality::block(&view.inputs) {
             return Err(Wait::Because(format!(
                 "a data-quality check fails: {}",
                 finding.id
@@ -487,26 +481,19 @@ impl Owner {
             return Err(Wait::Because(text));
         }
 
-        let finish = |decision: v1::Decision, status: Status| v1::Decision {
-            status: status as i32,
-            autonomy: view.growth as i32,
-            ..decision
+        let finish = |decision: v1::Decision, status: Status| {
+            let decision = growth(&view.inputs, decision);
+            v1::Decision {
+                status: status_with_approval(status, decision.needs_approval) as i32,
+                autonomy: view.growth as i32,
+                ..decision
+            }
         };
 
-        let judged = view
-            .inputs
-            .optimizer
-            .as_ref()
-            .map(|_| rules::judge(&view.inputs))
-            .transpose()?;
-
+        let judged = judge(&view.inputs)?;
         let decides =
             |metric: &&v1::ResultMetric| metric.role() != v1::result_metric::Role::Secondary;
-        if let Some(metric) = judged
-            .iter()
-            .flat_map(Judgement::incomplete_metrics)
-            .find(decides)
-        {
+        if let Some(metric) = judged.incomplete_metrics().find(decides) {
             return Err(Wait::Because(format!(
                 "the loads of {} are incomplete",
                 metric.metric
@@ -517,63 +504,31 @@ impl Owner {
             if is_excluded(&view.inputs, 1) {
                 return Err(Wait::Quiet);
             }
-            if judged.as_ref().is_some_and(Judgement::holds_ramp) {
+            if judged.holds_ramp() {
                 return Err(Wait::Because(format!(
                     "the ramp is held: {} looks worse than control",
                     variant(&view.inputs, 1)
                 )));
             }
 
-            let climb = match rules::ramp_verdict(&view.inputs)? {
+            let climb = match ramp::decide(&view.inputs)? {
                 ramp::Verdict::Go(climb) => climb,
                 ramp::Verdict::Wait(waits) => return Err(Wait::ramp(&waits)),
             };
 
-            let decision = rules::ramp_record(&view.inputs, &climb)?;
+            let decision = ramp::record(&view.inputs, &climb)?;
             if Self::is_step_known(view, &decision)
                 || is_closed(view) && decision.action() == Kind::Reallocate
             {
                 return Err(Wait::Quiet);
             }
 
-            let asks = climb.standing.approval && status == Status::Applied;
-            return Ok(finish(
-                decision,
-                if asks { Status::Proposed } else { status },
-            ));
+            let status = status_with_approval(status, climb.standing.approval);
+            return Ok(finish(decision, status));
         }
 
-        if let Some(judged) = &judged {
-            return self
-                .optimize(view, judged, status)
-                .map(|(decision, status)| finish(decision, status));
-        }
-
-        // A fixed allocation is judged as a fixed test; crossed units void it.
-        let fixed = view.inputs.policy() == v1::experiment::Policy::Fixed;
-        if (!fixed || blocks.is_empty())
-            && let Some(winner) = winner::winner(&view.inputs)?
-        {
-            let decision = record::promotion(&view.inputs, &winner)?;
-            if !self.is_promotion_known(view, &decision) {
-                let most = if status == Status::Shadow {
-                    Status::Shadow
-                } else {
-                    Status::Proposed
-                };
-
-                return Ok(finish(decision, most));
-            }
-        }
-
-        match thompson::decide(&view.inputs)? {
-            Verdict::Stay(..) => Err(Wait::Quiet),
-            Verdict::Move(allocation) => {
-                let decision = record::reallocation(&view.inputs, &allocation)?;
-                let status = self.reallocation_status(view, &decision, status)?;
-                Ok(finish(decision, status))
-            }
-        }
+        self.optimize(view, &judged, status)
+            .map(|(decision, status)| finish(decision, status))
     }
 
     /// Chooses the next decision for a healthy experiment: a step towards shipping the winner, or else new shares,
@@ -588,26 +543,15 @@ impl Owner {
         if let promotion::Step::Decide(decision) = promotion::next_for(&view.inputs, judged)?
             && !Self::was_rejected(view, &decision)
         {
-            let confirmed = view
-                .inputs
-                .optimizer
-                .as_ref()
-                .is_some_and(promotion::is_last_step)
-                || promotion::may_ship_directly(&view.inputs);
+            let confirmed =
+                promotion::is_last_step(&view.inputs) || promotion::may_ship_directly(&view.inputs);
 
             if decision.action() == Kind::Reallocate {
                 reallocation = Some(*decision);
             } else if confirmed {
                 return Ok((*decision, status));
             } else if !self.is_promotion_known(view, &decision) {
-                return Ok((
-                    *decision,
-                    if status == Status::Shadow {
-                        status
-                    } else {
-                        Status::Proposed
-                    },
-                ));
+                return Ok((*decision, status_with_approval(status, true)));
             }
         }
 
@@ -639,16 +583,7 @@ impl Owner {
             return None;
         }
 
-        let is_automatic = view
-            .inputs
-            .optimizer
-            .as_ref()
-            .is_some_and(|optimizer| optimizer.auto_promote);
-        let status = if is_automatic || status == Status::Shadow {
-            status
-        } else {
-            Status::Proposed
-        };
+        let status = status_with_approval(status, !auto_promotes(&view.inputs));
         (!self.is_promotion_known(view, &decision)).then_some((decision, status))
     }
 
@@ -694,6 +629,18 @@ impl Owner {
                 && moved(&recent.weights_after, &decision.weights_after)
                     < self.config.material_basis_points
         })
+    }
+
+    /// Whether an experiment without phases has asked for new shares within a day, and nobody has approved them.
+    /// Its flag's autonomy may be high because nobody wants to be asked, and a bandit's wishes change every minute.
+    fn has_asked_today(view: &FrozenView) -> bool {
+        !has_phases(&view.inputs)
+            && view.recent.iter().any(|recent| {
+                recent.action == Kind::Reallocate
+                    && matches!(recent.status, Status::Proposed | Status::Rejected)
+                    && recent.generation == view.inputs.generation
+                    && view.inputs.log_time_ms.saturating_sub(recent.time_ms) < DAY_MS
+            })
     }
 
     /// Whether this traffic increase was already proposed, refused or recorded since the shares last changed.
@@ -762,6 +709,15 @@ fn status_of(level: AutonomyLevel, applies: AutonomyLevel) -> Option<Status> {
         AutonomyLevel::A1Observe => Some(Status::Shadow),
         level if level as i32 >= applies as i32 => Some(Status::Applied),
         _ => Some(Status::Proposed),
+    }
+}
+
+/// A decision that needs approval is at most proposed.
+fn status_with_approval(status: Status, needs_approval: bool) -> Status {
+    if needs_approval && status == Status::Applied {
+        Status::Proposed
+    } else {
+        status
     }
 }
 

@@ -10,7 +10,8 @@ use featureops_proto::v1;
 use crate::best::Posterior;
 use crate::cells::Cell;
 use crate::error::InputError;
-use crate::means::{Adjusted, AdjustedArm, Cohorts};
+use crate::estimator::ledger::Cohorts;
+use crate::means::{Adjusted, AdjustedArm};
 
 /// Power to which P(best) is raised before it becomes a share.
 pub const SHARPNESS: f64 = 1.25;
@@ -28,7 +29,7 @@ pub(crate) fn posteriors(
             return conjugate(cells, learner).map(Some);
         }
         let (alpha, beta) = prior(learner)?;
-        let Some(adjusted) = cohorts.since(first)? else {
+        let Some(adjusted) = cohorts.since(first) else {
             return Ok(None);
         };
         return Ok(Some(
@@ -40,7 +41,7 @@ pub(crate) fn posteriors(
         ));
     }
 
-    let Some(adjusted) = cohorts.since(first)? else {
+    let Some(adjusted) = cohorts.since(first) else {
         return Ok(None);
     };
     if adjusted.unit_variance <= 0.0 || !adjusted.unit_variance.is_finite() {

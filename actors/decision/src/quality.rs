@@ -7,9 +7,9 @@ use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Kind;
 
+use crate::estimator::ledger::means;
 use crate::finding::Finding;
 use crate::inputs::{counts, variant};
-use crate::means::Estimator;
 use crate::moments::metric_of;
 use crate::sample_ratio::same_shares;
 
@@ -40,7 +40,7 @@ struct Totals {
     sum: f64,
 }
 
-/// By arm; empty for experiments started below feature level 5.
+/// By arm; empty for an experiment without phases.
 fn totals(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Vec<Totals> {
     let Some(counts) = counts(inputs) else {
         return Vec::new();
@@ -86,12 +86,12 @@ fn finding(id: &'static str, blocks: bool, text: String) -> Finding {
 }
 
 /// The first finding about metric events that forbids a verdict and stops the optimizer.
-pub(crate) fn block(inputs: &v1::DecisionInputs, estimator: Estimator) -> Option<Finding> {
+pub(crate) fn block(inputs: &v1::DecisionInputs) -> Option<Finding> {
     let primary = metric_of(inputs, v1::Role::Primary).ok()?;
     unmatched(inputs, primary)
         .into_iter()
         .chain(links(inputs, primary))
-        .chain(per_event(inputs, primary, estimator))
+        .chain(per_event(inputs, primary))
         .find(|finding| finding.blocks)
 }
 
@@ -99,7 +99,6 @@ pub(crate) fn block(inputs: &v1::DecisionInputs, estimator: Estimator) -> Option
 pub(crate) fn findings(
     inputs: &v1::DecisionInputs,
     verdicts: &BTreeMap<String, u64>,
-    estimator: Estimator,
 ) -> Vec<Finding> {
     let mut found = Vec::from_iter(
         metric_of(inputs, v1::Role::Primary)
@@ -114,7 +113,7 @@ pub(crate) fn findings(
     );
 
     for metric in &inputs.metrics {
-        found.extend(per_event(inputs, metric, estimator));
+        found.extend(per_event(inputs, metric));
         found.extend(without_values(inputs, metric));
     }
 
@@ -256,11 +255,7 @@ pub(crate) fn shares_by_arm(
 }
 
 /// A mean adds up each user's values. For a metric such as latency, people expect the mean per event.
-fn per_event(
-    inputs: &v1::DecisionInputs,
-    metric: &v1::MetricInput,
-    estimator: Estimator,
-) -> Option<Finding> {
+fn per_event(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Finding> {
     if metric.kind() != Kind::Mean || metric.capped {
         return None;
     }
@@ -274,7 +269,7 @@ fn per_event(
     if !(repeats || metric.lower_is_better) {
         return None;
     }
-    let adjusted = estimator.means(inputs, metric).ok()??;
+    let adjusted = means(inputs, metric).ok()??;
     let is_dense = rate(control) >= DENSE_EVENTS;
     let conflict = totals.iter().enumerate().skip(1).find(|(arm, arm_totals)| {
         let Some(total) = adjusted.contrast(*arm) else {

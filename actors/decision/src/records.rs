@@ -10,8 +10,8 @@ use crate::best::{Posterior, largest};
 use crate::confidence::{interval, planned_for_pair};
 use crate::drift::NOTABLE_DRIFT;
 use crate::error::InputError;
-use crate::estimator::ledger::ESTIMATOR;
-use crate::inputs::{has_current_rules, variant};
+use crate::estimator::ledger::means;
+use crate::inputs::{has_phases, variant};
 use crate::means::Adjusted;
 use crate::moments::metric_of;
 use crate::number::number;
@@ -19,8 +19,6 @@ use crate::weights::WHOLE;
 
 /// The version of the decisions' mathematics. Any change of a recorded number's bits is a new version.
 pub const ENGINE: &str = "featureops-decision/3";
-/// The version of experiments that started below feature level 7.
-pub(crate) const SECOND_ENGINE: &str = "featureops-decision/2";
 /// The error of the intervals that a reallocation records, over all arms.
 const INTERVAL_ALPHA: f64 = 0.05;
 
@@ -39,21 +37,24 @@ pub struct Allocation {
     pub moved: u32,
 }
 
-/// Makes the record of a reallocation.
-pub(crate) type Recorder = fn(&v1::DecisionInputs, &Allocation) -> Result<v1::Decision, InputError>;
-
 pub(crate) fn common(inputs: &v1::DecisionInputs) -> v1::Decision {
     v1::Decision {
         generation: inputs.generation,
-        engine: if has_current_rules(inputs) {
-            ENGINE
-        } else {
-            SECOND_ENGINE
-        }
-        .to_owned(),
+        engine: ENGINE.to_owned(),
         inputs: Some(inputs.clone()),
         ..v1::Decision::default()
     }
+}
+
+/// Completes the record of anything but protection. In an experiment without phases, a person must approve it.
+pub(crate) fn growth(inputs: &v1::DecisionInputs, mut decision: v1::Decision) -> v1::Decision {
+    if !has_phases(inputs) {
+        let text = "This experiment counts users who have not had time to convert, so a person decides. \
+                    Stop it and start a new one for automatic decisions.";
+        decision.narrative.push(sentence(text.to_owned(), &[]));
+        decision.needs_approval = true;
+    }
+    decision
 }
 
 pub(crate) fn sentence(text: String, numbers: &[&str]) -> v1::Sentence {
@@ -63,12 +64,12 @@ pub(crate) fn sentence(text: String, numbers: &[&str]) -> v1::Sentence {
     }
 }
 
-pub(crate) fn share(alpha: f64, inputs: &v1::DecisionInputs) -> f64 {
+fn share(alpha: f64, inputs: &v1::DecisionInputs) -> f64 {
     alpha / inputs.arms.len().saturating_sub(1).max(1) as f64
 }
 
 /// Units, and every arm's contrast against control under the primary metric.
-pub(crate) fn contrasts(
+fn contrasts(
     inputs: &v1::DecisionInputs,
     adjusted: Option<&Adjusted>,
     alpha: f64,
@@ -103,18 +104,13 @@ pub(crate) fn contrasts(
     }
 }
 
-/// `12.5%` for 1,250 basis points.
-pub(crate) fn percentage(basis_points: u32) -> String {
-    format!("{}%", f64::from(basis_points) / 100.0)
-}
-
 /// The units and contrasts of the primary metric in the ledger.
 pub(crate) fn primary_contrasts(
     inputs: &v1::DecisionInputs,
     numbers: &mut Vec<v1::Number>,
 ) -> Result<(), InputError> {
-    let means = ESTIMATOR.means(inputs, metric_of(inputs, v1::Role::Primary)?)?;
-    contrasts(inputs, means.as_ref(), INTERVAL_ALPHA, numbers);
+    let adjusted = means(inputs, metric_of(inputs, v1::Role::Primary)?)?;
+    contrasts(inputs, adjusted.as_ref(), INTERVAL_ALPHA, numbers);
     Ok(())
 }
 
@@ -173,7 +169,7 @@ pub(crate) fn reallocation(
 
     let text = format!(
         "{} of new users get another variant than they would have.",
-        percentage(allocation.moved)
+        featureops_proto::internal::number::share(allocation.moved)
     );
 
     narrative.push(sentence(text, &["traffic_moved_basis_points"]));
@@ -216,12 +212,8 @@ pub(crate) fn reallocation(
 }
 
 /// States that a bandit follows recent users, and may therefore depart from the result, which counts all of them.
-pub(crate) fn state_drift(
-    inputs: &v1::DecisionInputs,
-    beliefs: &Beliefs,
-    decision: &mut v1::Decision,
-) {
-    if beliefs.drift >= NOTABLE_DRIFT && has_current_rules(inputs) {
+pub(crate) fn state_drift(beliefs: &Beliefs, decision: &mut v1::Decision) {
+    if beliefs.drift >= NOTABLE_DRIFT {
         let text = format!(
             "Recent users favor another variant than earlier ones did (drift), so they alone decide {:.0}% of this \
              probability. The result counts all users, and can differ.",

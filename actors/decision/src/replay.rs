@@ -3,20 +3,16 @@
 //! What `apply` writes into the record (name, status, bounds that held, weights before and applied, inverse, level, principal,
 //! time, versions) is the log's own and is taken from the record as it stands.
 
+use featureops_proto::internal::rules_versions;
 use featureops_proto::{ALARM_POLICY, v1};
 
-use crate::assessment::Assessment;
 use crate::error::InputError;
+use crate::harms;
 use crate::inputs::configuration;
 use crate::policies::evidence::Evidence;
-use crate::policies::{balanced, bandit, ending, engine, promotion, ramp, removal};
-use crate::records::{ENGINE, SECOND_ENGINE};
-use crate::retired::thompson::{self, Verdict};
-use crate::retired::{self, guardrail, record, verdict, winner};
-use crate::{harms, rules};
-
-/// The version whose results weighted cohorts by their inverse variance.
-const FIRST_ENGINE: &str = "featureops-decision/1";
+use crate::policies::{balanced, bandit, ending, engine, promotion, ramp, removal, search, trip};
+use crate::records::{ENGINE, growth};
+use crate::result::{assess, breaches, judge};
 
 /// Why a recorded decision cannot be recomputed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,8 +24,13 @@ pub enum Unavailable {
     #[error("its inputs are no longer retained")]
     NoInputs,
     /// Another version of the mathematics made it.
-    #[error("engine {0} is not available; this release has {ENGINE}")]
+    #[error("it was made by engine {0}, and this release can recompute only decisions of {ENGINE}")]
     Engine(String),
+    /// Earlier rules made it, under the name of today's engine.
+    #[error(
+        "it was made under version {0} of the experiment rules, which this release cannot recompute"
+    )]
+    Rules(u32),
     /// A policy or version this build does not have.
     #[error("policy {0} is not available in this release")]
     Policy(String),
@@ -56,50 +57,22 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
     if recorded.policy == ALARM_POLICY {
         return Err(Unavailable::Alarm);
     }
+    if recorded.engine != ENGINE {
+        return Err(Unavailable::Engine(recorded.engine.clone()));
+    }
     let inputs = recorded.inputs.as_ref().ok_or(Unavailable::NoInputs)?;
+
+    // Decisions under still earlier rules name another engine, so with this engine they are today's.
+    let optimizer = inputs.optimizer.as_ref();
+    let rules = optimizer.map_or(0, |optimizer| optimizer.rules_version);
+    if (rules_versions::AUTOPILOT..rules_versions::CURRENT).contains(&rules) {
+        return Err(Unavailable::Rules(rules));
+    }
     if inputs.strata.is_empty() {
         return Err(Unavailable::NoInputs);
     }
-    if ![ENGINE, SECOND_ENGINE, FIRST_ENGINE].contains(&recorded.engine.as_str()) {
-        return Err(Unavailable::Engine(recorded.engine.clone()));
-    }
-    let recomputed = match recorded.policy.as_str() {
-        thompson::POLICY => match thompson::decide(inputs)? {
-            Verdict::Move(allocation) => record::reallocation(inputs, &allocation)?,
-            Verdict::Stay(..) => return Err(Unavailable::NoAction),
-        },
-        ramp::POLICY | retired::ramp::POLICY => match rules::ramp_verdict(inputs)? {
-            ramp::Verdict::Go(climb) => rules::ramp_record(inputs, &climb)?,
-            ramp::Verdict::Wait(_) => return Err(Unavailable::NoAction),
-        },
-        guardrail::POLICY => record::trip(
-            inputs,
-            &guardrail::trip(inputs)?.ok_or(Unavailable::NoAction)?,
-        ),
-        winner::POLICY => record::promotion(
-            inputs,
-            &winner::winner(inputs)?.ok_or(Unavailable::NoAction)?,
-        )?,
-        balanced::POLICY => {
-            balanced::decide(inputs, &rules::judge(inputs)?)?.ok_or(Unavailable::NoAction)?
-        }
-        removal::POLICY => rules::removal(inputs)?.ok_or(Unavailable::NoAction)?,
-        ending::POLICY => {
-            ending::decide(inputs, &rules::judge(inputs)?).ok_or(Unavailable::NoAction)?
-        }
-        harms::POLICY | guardrail::SECOND_POLICY => {
-            rules::trip(inputs, &rules::harms(inputs)?).ok_or(Unavailable::NoAction)?
-        }
-        bandit::POLICY => {
-            rules::reallocation(inputs, &assess(recorded, inputs)?)?.ok_or(Unavailable::NoAction)?
-        }
-        promotion::POLICY => match promotion_step(recorded, inputs)? {
-            promotion::Step::Decide(decision) => *decision,
-            promotion::Step::None | promotion::Step::Wait(_) => return Err(Unavailable::NoAction),
-        },
-        _ => of_configured_policy(recorded, inputs)?,
-    };
 
+    let recomputed = recompute(recorded, inputs)?.ok_or(Unavailable::NoAction)?;
     Ok(v1::Decision {
         action: recomputed.action,
         generation: recomputed.generation,
@@ -119,41 +92,51 @@ pub fn replay(recorded: &v1::Decision) -> Result<v1::Decision, Unavailable> {
     })
 }
 
-fn assess(recorded: &v1::Decision, inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
-    if recorded.engine == FIRST_ENGINE {
-        verdict::assess_as_first_engine(inputs)
-    } else {
-        rules::assess(inputs)
-    }
-}
-
-fn promotion_step(
+/// What the recorded policy decides from the inputs.
+fn recompute(
     recorded: &v1::Decision,
     inputs: &v1::DecisionInputs,
-) -> Result<promotion::Step, InputError> {
-    if recorded.engine == FIRST_ENGINE {
-        return retired::promotion::next(inputs);
-    }
-    promotion::next_for(inputs, &rules::judge(inputs)?)
+) -> Result<Option<v1::Decision>, Unavailable> {
+    let decision = match recorded.policy.as_str() {
+        harms::POLICY => return Ok(trip::decide(inputs, &breaches::harms(inputs)?)),
+        removal::POLICY => return Ok(removal::decide(inputs)?),
+        ramp::POLICY => match ramp::decide(inputs)? {
+            ramp::Verdict::Go(climb) => Some(ramp::record(inputs, &climb)?),
+            ramp::Verdict::Wait(_) => None,
+        },
+        balanced::POLICY => balanced::decide(inputs, &judge(inputs)?)?,
+        ending::POLICY => ending::decide(inputs, &judge(inputs)?),
+        bandit::POLICY => bandit::decide(inputs, &assess(inputs)?)?,
+        promotion::POLICY => match promotion::next_for(inputs, &judge(inputs)?)? {
+            promotion::Step::Decide(decision) => Some(*decision),
+            promotion::Step::None | promotion::Step::Wait(_) => None,
+        },
+        _ => return of_configured_policy(recorded, inputs),
+    };
+
+    Ok(decision.map(|decision| growth(inputs, decision)))
 }
 
 /// A fitted model is taken from the record: its training data is not kept.
 fn of_configured_policy(
     recorded: &v1::Decision,
     inputs: &v1::DecisionInputs,
-) -> Result<v1::Decision, Unavailable> {
+) -> Result<Option<v1::Decision>, Unavailable> {
     let name =
         configuration(inputs).map(|(settings, _)| engine::policy(settings.algorithm()).name());
     if name != Some(recorded.policy.as_str()) {
         return Err(Unavailable::Policy(recorded.policy.clone()));
     }
-    let assessment = assess(recorded, inputs)?;
+
+    let assessment = assess(inputs)?;
     let evidence = Evidence::of(inputs, &assessment).ok_or(Unavailable::NoInputs)?;
-    rules::retirement(&evidence)?
-        .or_else(|| {
-            evidence
-                .decide(|| recorded.policy_state.clone().unwrap_or_default())
-                .ok()?
-        })
-        .ok_or(Unavailable::NoAction)
+    if let Some(retirement) = search::retirement(&evidence)? {
+        return Ok(Some(retirement));
+    }
+
+    let decision = evidence.decide(|| recorded.policy_state.clone().unwrap_or_default());
+    Ok(decision
+        .ok()
+        .flatten()
+        .map(|decision| growth(inputs, decision)))
 }

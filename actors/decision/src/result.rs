@@ -8,20 +8,20 @@
 //!
 //! A phase has one source of sums: the history if it was on at the phase's start and has no lasting gap, otherwise the ledger.
 
-pub(crate) mod breaches;
-pub(crate) mod coverage;
-pub(crate) mod excluded;
-pub(crate) mod findings;
-pub(crate) mod interaction;
-pub(crate) mod margin;
-pub(crate) mod past;
+pub mod breaches;
+pub mod coverage;
+pub mod excluded;
+pub mod findings;
+pub mod interaction;
+mod margin;
+pub mod past;
 mod ruling;
 mod scorecard;
-pub(crate) mod table;
+pub mod table;
 #[cfg(test)]
 mod tests;
-pub(crate) mod text;
-pub(crate) mod users;
+pub mod text;
+pub mod users;
 mod verdicts;
 
 use std::collections::BTreeSet;
@@ -34,16 +34,15 @@ use featureops_proto::{timestamp, timestamp_if_set};
 use findings::{Context, dominated};
 use scorecard::Scorecard;
 use table::Row;
-use users::{FollowUp, Shortening, tuned_users};
+use users::{FollowUp, tuned_users};
 
 use crate::analysis::comparison::Comparison;
 use crate::assessment::Assessment;
 use crate::beliefs::beliefs;
 use crate::confidence::planned;
 use crate::error::InputError;
-use crate::estimator::interval::{Look, Margin, Test};
+use crate::estimator::interval::{Look, Test};
 use crate::estimator::{Estimate, estimate};
-use crate::harms::Guardrails;
 use crate::inputs::{
     is_balanced, is_from_history, is_left_out, last_look, result_inputs, treatments,
 };
@@ -55,13 +54,6 @@ use crate::sums::{self, followed, users, users_of};
 const THIRD_TOLERANCE: f64 = 0.12;
 /// Two variants count as evenly split if the smaller one has at least this fraction of their users.
 const EQUAL_SHARE_MIN: f64 = 0.45;
-
-/// The statistical choices that differ between versions of the experiment rules.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Method {
-    pub guardrails: Guardrails,
-    pub shortening: Shortening,
-}
 
 /// An experiment's result, with the further facts that automatic decisions need.
 #[derive(Debug, Clone)]
@@ -106,15 +98,27 @@ impl Scorecard {
     }
 }
 
+/// Judges a running experiment.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn judge(inputs: &v1::DecisionInputs) -> Result<Judgement, InputError> {
+    judge_in(inputs, &Context::default())
+}
+
+/// Judges every treatment.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn assess(inputs: &v1::DecisionInputs) -> Result<Assessment, InputError> {
+    judge(inputs).map(|found| found.assessment)
+}
+
 /// Judges one phase of an experiment.
 ///
 /// # Errors
 /// When the inputs are inconsistent.
-pub(crate) fn judge(
-    inputs: &v1::DecisionInputs,
-    context: &Context,
-    method: Method,
-) -> Result<Judgement, InputError> {
+pub fn judge_in(inputs: &v1::DecisionInputs, context: &Context) -> Result<Judgement, InputError> {
     let sums = sums::of_result(inputs)?;
     let from_history = is_from_history(inputs);
     let history = match result_inputs(inputs) {
@@ -134,12 +138,7 @@ pub(crate) fn judge(
         ..test
     };
 
-    let mut board = Scorecard::new(
-        variants,
-        &sums,
-        FollowUp::of(inputs, read_ms).map(|follow_up| (follow_up, method.shortening)),
-        test,
-    );
+    let mut board = Scorecard::new(variants, &sums, FollowUp::of(inputs, read_ms), test);
 
     board.variant_names.clone_from(&inputs.variant_names);
     board.metric_names.clone_from(&inputs.metric_names);
@@ -181,7 +180,7 @@ pub(crate) fn judge(
     result.notes.splice(..0, excluded::notes(inputs));
     result.excluded_segments = crate::exclusions::applied(inputs).to_vec();
     result.last_look_time = last_look(inputs).map(|look| timestamp(look.time_ms));
-    result.warnings = findings::warnings(inputs, &sums, context, method.guardrails.estimator);
+    result.warnings = findings::warnings(inputs, &sums, context);
     result.open_guardrails = open
         .iter()
         .map(|(metric, _)| metric.metric.clone())
@@ -200,8 +199,8 @@ pub(crate) fn judge(
         board.after_stop = rows;
     }
 
-    let harms = breaches::harms(inputs, method.guardrails)?;
-    let beliefs = beliefs(inputs, method.guardrails.estimator)?;
+    let harms = breaches::harms(inputs)?;
+    let beliefs = beliefs(inputs)?;
     let oversight = verdicts::Oversight::of(inputs, context, &result.warnings, harms, beliefs);
     let (assessment, harmed) = verdicts::decide(&board, oversight, &mut result);
     result
@@ -331,7 +330,6 @@ impl Judgement {
     }
 
     /// The guardrails that a variant has moved, and of which nobody has said which way is better.
-    #[doc(hidden)]
     pub fn guardrails_without_direction(&self) -> impl Iterator<Item = &str> {
         let treatments = 1..self.board.variants.len();
         let has_moved = move |row: &&Row| treatments.clone().any(|arm| row.needs_direction(arm));
@@ -345,7 +343,6 @@ impl Judgement {
 
     /// The metrics whose events are uploaded as files, and for which a file is still missing. Automatic decisions wait
     /// for them.
-    #[doc(hidden)]
     pub fn incomplete_metrics(&self) -> impl Iterator<Item = &ResultMetric> {
         self.sums
             .iter()
@@ -386,7 +383,7 @@ impl Judgement {
     }
 
     /// Says which users have been followed long enough to count in the result.
-    /// `None` for an experiment that an old version started.
+    /// `None` for an experiment without phases.
     #[must_use]
     pub fn follow_up(&self) -> Option<v1::FollowUpStatus> {
         Some(v1::FollowUpStatus {
@@ -439,7 +436,7 @@ impl Judgement {
             .is_some_and(|follow_up| follow_up.close_ms.is_some())
         {
             test.look = Look::Last;
-            test.margin = Margin::NONE;
+            test.margin = 0.0;
         }
 
         row.compared

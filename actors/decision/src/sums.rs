@@ -6,9 +6,8 @@ use featureops_proto::v1::{self, MetricSums, ResultMetric, SumsCell, SumsGroup};
 
 use crate::covariates::checked;
 use crate::error::InputError;
-use crate::guardrails::LIMIT_BASIS_POINTS;
 use crate::inputs::{
-    age, follow_up, has_current_rules, is_from_history, is_non_negative, last_look, result_inputs,
+    LIMIT_BASIS_POINTS, age, follow_up, is_from_history, is_non_negative, last_look, result_inputs,
 };
 use crate::moments::{ARMS_MAX, centred, metric_of, pair_of, power_of_ten, slot, spread};
 use crate::weights::WHOLE;
@@ -335,12 +334,7 @@ fn cell(
 
     if input.role() == v1::Role::Primary {
         cell.events = arm.primary_events;
-
-        // Older rules use only the bins' shares, whose bits must stay.
-        let one = match columns.first() {
-            Some((_, scale)) if has_current_rules(inputs) => *scale,
-            _ => 1.0,
-        };
+        let one = columns.first().map_or(1.0, |(_, scale)| *scale);
         cell.by_age = arm
             .primary_by_age
             .iter()

@@ -7,11 +7,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::Moments;
-use crate::contrast::{self, Contrast};
+use crate::contrast::Contrast;
 use crate::dispersion::{Noise, SharedNoise};
-use crate::forecast::{self, Features};
 use crate::sample::square;
-use crate::trend::Trend;
 
 /// The effect sizes are this many standard errors per minute, times 1, 2, 4 and 8.
 const SMALLEST_EFFECT: f64 = 0.3;
@@ -30,10 +28,6 @@ const STANDS_OUT_Z: f64 = 2.5;
 /// Log evidence charged for choosing the onset from the data.
 const RUN_SELECTION_PENALTY: f64 = 3.0;
 const MAX_RUN_LENGTH: f64 = 1_000.0;
-const TREND_GAIN: f64 = 0.2;
-/// Breach probabilities at which the rollout is held and stepped down.
-const HOLD_PROBABILITY: f64 = 0.6;
-const STEP_DOWN_PROBABILITY: f64 = 0.9;
 
 /// What counts as harm for a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
@@ -116,8 +110,6 @@ pub struct Assessment {
     pub findings: Vec<Finding>,
     /// A guardrail failed so badly that one minute was enough.
     pub catastrophic: bool,
-    /// The probability that a guardrail reaches the rollback threshold within 15 minutes.
-    pub breach_probability: f64,
 }
 
 /// Both arms over consecutive minutes.
@@ -178,9 +170,6 @@ struct Metric {
     /// The comparisons since the onset, and their mean z-score beyond the margin.
     run_length: f64,
     run_mean: f64,
-    /// The standardized difference, and the margin on the same scale.
-    trend: Trend,
-    margin_z: f64,
     catastrophic: bool,
 }
 
@@ -228,9 +217,6 @@ impl Metric {
         self.e_value = self.capped_evidence(shared);
         self.cusum = (self.cusum + z - 0.3).clamp(0.0, 10.0 * MAX_Z);
 
-        let error = contrast.difference / scale - self.trend.forecast(1);
-        self.trend.update(error.clamp(-MAX_Z, MAX_Z), TREND_GAIN);
-        self.margin_z = (contrast.difference - contrast.excess) / scale;
         self.catastrophic =
             self.rule.guardrail && contrast.excess >= 8.0 && span.is_catastrophic(self.rule);
     }
@@ -301,7 +287,6 @@ impl Canary {
             metric.pending = Span::default();
             metric.evidence = metric.evidence.map(|evidence| evidence * 0.9);
             metric.e_value = (0.9 * metric.e_value).max(f64::MIN_POSITIVE);
-            metric.trend = Trend::default();
             return;
         };
 
@@ -311,43 +296,9 @@ impl Canary {
         }
     }
 
-    /// How many metrics have had enough data for a comparison.
-    pub fn compared_metrics(&self) -> usize {
-        self.metrics
-            .iter()
-            .filter(|metric| metric.comparisons > 0.0)
-            .count()
-    }
-
     /// The evidence against each metric, in the order in which they were added.
     pub fn findings(&self) -> impl Iterator<Item = Finding> {
         self.metrics.iter().map(Metric::finding)
-    }
-
-    /// The inputs of the breach forecast; `None` until a guardrail has been compared.
-    pub fn features(&self) -> Option<Features> {
-        let mut peaks = None;
-        for metric in self
-            .metrics
-            .iter()
-            .filter(|metric| metric.rule.guardrail && metric.comparisons > 0.0)
-        {
-            let [evidence, projected, drift] = peaks.get_or_insert([f64::MIN; 3]);
-            *evidence = metric.e_value.max(*evidence);
-            *projected =
-                (metric.trend.forecast(forecast::HORIZON) - metric.margin_z).max(*projected);
-            *drift = metric.trend.slope.max(*drift);
-        }
-
-        let [evidence, projected, drift] = peaks?;
-        let count = self.metrics.len() as f64;
-        Some(forecast::features(
-            evidence * self.settings.rollback_alpha / count,
-            projected,
-            drift,
-            count,
-            self.noise.level(),
-        ))
     }
 
     /// What the evidence so far calls for.
@@ -385,34 +336,20 @@ impl Canary {
         let catastrophic = !catastrophes.is_empty();
         let certain = rejected(self.settings.rollback_alpha);
         let likely = rejected(self.settings.step_down_alpha);
-        let probability = self
-            .features()
-            .map_or(0.0, |features| forecast::probability(&features));
-
-        // A forecast reduces traffic only with half of the log evidence that a step down otherwise needs.
-        let halfway = |metric: &Metric| {
-            square(metric.e_value) * self.settings.step_down_alpha >= self.metrics.len() as f64
-        };
-        let (action, metrics) = match suspects.iter().find(|metric| metric.rule.guardrail) {
-            _ if has_guardrail(&certain) => (Some(Action::Rollback), certain),
-            _ if catastrophic => (Some(Action::Rollback), catastrophes),
-            _ if has_guardrail(&likely) => (Some(Action::StepDown), likely),
-            Some(worst) if probability >= STEP_DOWN_PROBABILITY && halfway(worst) => {
-                (Some(Action::StepDown), vec![*worst])
-            }
-            Some(worst) if probability >= HOLD_PROBABILITY => (Some(Action::Hold), vec![*worst]),
-            _ => ((!likely.is_empty()).then_some(Action::Hold), likely),
+        let (action, metrics) = if has_guardrail(&certain) {
+            (Some(Action::Rollback), certain)
+        } else if catastrophic {
+            (Some(Action::Rollback), catastrophes)
+        } else if has_guardrail(&likely) {
+            (Some(Action::StepDown), likely)
+        } else {
+            ((!likely.is_empty()).then_some(Action::Hold), likely)
         };
 
         Assessment {
             action,
             findings: metrics.into_iter().map(Metric::finding).collect(),
             catastrophic,
-            breach_probability: if action == Some(Action::Rollback) {
-                1.0
-            } else {
-                probability
-            },
         }
     }
 }
@@ -423,9 +360,4 @@ pub fn next_stage(basis_points: u32) -> u32 {
         .into_iter()
         .find(|stage| *stage < basis_points)
         .unwrap_or(basis_points)
-}
-
-/// The log e-value for harm beyond the margin in a single comparison; zero without data.
-pub fn contrast_log_e(control: Moments, treated: Moments, rule: MetricRule) -> f64 {
-    Contrast::new(control, treated, rule).map_or(0.0, |contrast| contrast::log_e(contrast.excess))
 }

@@ -66,13 +66,6 @@ impl Default for SharedNoise {
     }
 }
 
-impl SharedNoise {
-    /// The total variance of a typical metric.
-    pub fn level(&self) -> f64 {
-        self.variance * self.harmless
-    }
-}
-
 /// The noise of one metric. Sampling error alone has a variance of 1.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Noise {

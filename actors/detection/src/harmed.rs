@@ -73,7 +73,6 @@ pub fn evidence(control: &Tally, variant: &Tally, share: f64, tolerance: Toleran
 }
 
 /// As [`evidence`], for failed requests.
-#[doc(hidden)]
 #[must_use]
 pub fn evidence_of_failures(
     control: &Tally,

@@ -6,8 +6,6 @@ pub mod canary;
 pub mod causal;
 mod contrast;
 mod dispersion;
-pub mod forecast;
-#[doc(hidden)]
 pub mod harmed;
 pub mod localize;
 pub mod logs;
@@ -17,7 +15,6 @@ pub mod onset;
 pub mod rca;
 mod sample;
 pub mod simulation;
-#[doc(hidden)]
 pub mod slope;
 mod structural;
 mod trend;

@@ -1,15 +1,14 @@
-//! Seeded canary rollouts, for measuring the detector and fitting its forecast.
+//! Seeded canary rollouts, for measuring the detector.
 //!
 //! A rollout lasts an hour with 10% of the traffic treated. Its metrics are latencies, error rates and conversion
 //! rates. Both arms share a drifting load, and each has autocorrelated noise beyond sampling error.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_distr::{Binomial, StandardNormal};
 
 use crate::Moments;
 use crate::canary::{Action, Canary, MetricRule};
-use crate::forecast::{Features, HORIZON};
 use crate::sample::{deviation, mean, quantile, square};
 
 const MINUTES: i64 = 60;
@@ -44,16 +43,6 @@ impl Scenario {
         Self::Gradual,
         Self::Intermittent,
     ];
-    /// The mix on which the forecast is fitted and scored.
-    pub const ALL: [Self; 7] = [
-        Self::Calm,
-        Self::SharedShock,
-        Self::Noisy,
-        Self::Step,
-        Self::Immediate,
-        Self::Gradual,
-        Self::Intermittent,
-    ];
 
     /// The share of the fault that is present `age` minutes after its onset.
     fn strength(self, age: i64) -> f64 {
@@ -82,7 +71,7 @@ pub struct SimulatedMetric {
 
 impl SimulatedMetric {
     fn new(rng: &mut StdRng, scenario: Scenario, onset: i64, faulty: bool) -> Self {
-        let mut between = |low: f64, high: f64| low * libm::pow(high / low, rng.r#gen());
+        let mut between = |low: f64, high: f64| low * libm::pow(high / low, rng.random());
         let traffic = between(3_000.0, 20_000.0);
         let variation = between(0.4, 1.2);
         let (typical, fault) = match between(1.0, 16.0) {
@@ -91,12 +80,12 @@ impl SimulatedMetric {
             _ => (between(0.05, 0.4), -between(0.2, 0.5)),
         };
 
-        let shocked = scenario == Scenario::SharedShock && rng.gen_bool(1.0 / 3.0);
+        let shocked = scenario == Scenario::SharedShock && rng.random_bool(1.0 / 3.0);
         let (traffic, persistence, arm_noise): (f64, f64, f64) = match scenario {
             Scenario::Noisy => (traffic, 0.5, 0.05),
-            Scenario::SlowDrift => (2_000.0, 0.8, rng.gen_range(0.009..0.027)),
-            Scenario::FewNoisyMetrics if rng.gen_bool(0.1) => {
-                (20_000.0, 0.6, rng.gen_range(0.04..0.12))
+            Scenario::SlowDrift => (2_000.0, 0.8, rng.random_range(0.009..0.027)),
+            Scenario::FewNoisyMetrics if rng.random_bool(0.1) => {
+                (20_000.0, 0.6, rng.random_range(0.04..0.12))
             }
             _ => (traffic, 0.5, 0.01),
         };
@@ -190,10 +179,10 @@ impl Rollout {
         let onset = if scenario == Scenario::Immediate {
             0
         } else {
-            rng.gen_range(1..30)
+            rng.random_range(1..30)
         };
         let faulty = if Scenario::FAULTS.contains(&scenario) {
-            rng.gen_range(1..=5)
+            rng.random_range(1..=5)
         } else {
             0
         };
@@ -262,8 +251,6 @@ pub struct Study {
     pub action_rate: f64,
     /// The mean share of healthy metrics among those that a rollback names.
     pub false_discovery_rate: f64,
-    /// Each minute before a rollback, and whether the rollback followed within the horizon.
-    pub forecasts: Vec<(Features, bool)>,
 }
 
 impl Study {
@@ -280,7 +267,6 @@ impl Study {
     fn add(&mut self, rollout: &Rollout, weight: f64) {
         let mut rollback = None;
         let mut acted = false;
-        let mut features = Vec::new();
         let is_faulty = |name: &str| {
             name.parse()
                 .ok()
@@ -301,24 +287,12 @@ impl Study {
                 self.false_discovery_rate +=
                     weight * healthy as f64 / assessment.findings.len() as f64;
                 rollback = Some(minute);
-            } else if minute + i64::from(HORIZON) < MINUTES {
-                features.extend(
-                    canary
-                        .features()
-                        .map(|features| (minute + i64::from(HORIZON), features)),
-                );
             }
 
             rollback.is_none()
         });
 
         self.action_rate += weight * f64::from(acted);
-        self.forecasts.extend(
-            features
-                .into_iter()
-                .map(|(end, features)| (features, rollback.is_some_and(|at| at <= end))),
-        );
-
         self.detector.record(rollback, rollout.onset);
         for (rule, deviations) in self.fixed_rules.iter_mut().zip([3.0, 4.0]) {
             rule.record(

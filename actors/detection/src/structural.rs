@@ -4,7 +4,7 @@
 //! everything else exactly. Those three are averaged over a grid, so there is no Markov chain that must converge.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_distr::StudentT;
 
 use crate::sample::{deviation, dot, log_sum_exp, mean, square};

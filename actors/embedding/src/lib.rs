@@ -114,11 +114,11 @@ impl Model {
         {
             return Err(format!("{name} is damaged, or is not that of {REPOSITORY}"));
         }
-        Self::read(&String::from_utf8_lossy(&vocabulary), weights)
-            .map_err(|error| error.to_string())
+        let tokenizer = Tokenizer::new(&vocabulary).map_err(|error| error.to_string())?;
+        Self::read(tokenizer, weights).map_err(|error| error.to_string())
     }
 
-    fn read(vocabulary: &str, weights: Vec<u8>) -> Result<Self> {
+    fn read(tokenizer: Tokenizer, weights: Vec<u8>) -> Result<Self> {
         let weights = VarBuilder::from_buffered_safetensors(weights, DType::F32, &Device::Cpu)?;
         let table = |name: &str, rows| {
             weights.get(
@@ -127,7 +127,7 @@ impl Model {
             )
         };
         Ok(Self {
-            tokenizer: Tokenizer::new(vocabulary),
+            tokenizer,
             words: Embedding::new(table("word", WORDS)?, WIDTH),
             positions: table("position", POSITIONS)?
                 .narrow(0, 0, MAX_TOKENS)?
@@ -142,10 +142,13 @@ impl Model {
     /// A vector of length 1. Text beyond 256 tokens is not read.
     ///
     /// # Errors
-    /// candle failed.
+    /// The tokenizer or candle failed.
     pub fn embed(&self, text: &str) -> std::result::Result<Vec<f32>, String> {
-        self.forward(&self.tokenizer.ids(text))
-            .map_err(|error| error.to_string())
+        let ids = self
+            .tokenizer
+            .ids(text)
+            .map_err(|error| error.to_string())?;
+        self.forward(&ids).map_err(|error| error.to_string())
     }
 
     fn forward(&self, ids: &[u32]) -> Result<Vec<f32>> {

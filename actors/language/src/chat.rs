@@ -225,7 +225,6 @@ impl Parser {
     }
 
     /// The change in "how many people would be affected if we turned it on?"
-    #[doc(hidden)]
     pub fn supposed_change(&self, text: &str, names: &Names) -> Option<Request> {
         let mut tokens = self
             .tokens(Some(text).filter(|text| text.len() <= crate::MAX_TEXT_BYTES)?)

@@ -57,7 +57,6 @@ impl Step {
     }
 
     /// Whether it asks which rollouts started, or had the outcome in its value.
-    #[doc(hidden)]
     #[must_use]
     pub fn asks_for_past_rollouts(&self) -> bool {
         self.verb == Verb::Rollouts
@@ -536,7 +535,6 @@ impl Parser {
     }
 
     /// The conditions of a question that compares these environments. A state is that in the first, which the second lacks.
-    #[doc(hidden)]
     pub fn compared(&self, text: &str, environments: &[String]) -> Request {
         let (rest, given) = self.detach(&crate::chat::tidy(text));
         let tokens = self.tokens(&rest).unwrap_or_default();

@@ -21,7 +21,6 @@ const POLITE_OPENINGS: [&str; 8] = [
     "puoi ",
 ];
 pub(crate) const NO_CHANGE: &str = "A question or a prohibition never becomes a change.";
-const MAX_NAMES: usize = 50;
 const MAX_TEXT_BYTES: usize = 2_000;
 const MAX_FLAGS: usize = 10;
 const MAX_OPERATIONS: usize = 32;
@@ -164,13 +163,10 @@ pub enum Reply {
     /// It asks for the fields of this operation.
     Describe(String),
     /// It calls a read-only tool with these arguments.
-    #[doc(hidden)]
     Tool(String, serde_json::Map<String, Value>),
     /// It asks the person this.
-    #[doc(hidden)]
     Question(String),
     /// It has put a question into English, which is the text, and the parser has read that.
-    #[doc(hidden)]
     Restated(Request, String),
 }
 
@@ -289,55 +285,6 @@ fn figures(text: &str) -> Vec<Figure> {
 }
 
 impl Parser {
-    /// The user message: that of [`Parser::model_input`], with the other names, earlier turns and the results of lookups.
-    pub fn conversation_input(
-        &self,
-        text: &str,
-        names: &Names,
-        history: &[(String, String)],
-        lookups: &[String],
-    ) -> String {
-        let mut input: serde_json::Map<String, Value> =
-            serde_json::from_str(&self.model_input(text)).unwrap_or_default();
-        let experiments = names
-            .experiments
-            .iter()
-            .filter(|(_, experiment)| !experiment.has_ended)
-            .take(MAX_NAMES);
-
-        let history = history
-            .iter()
-            .map(|(request, response)| json!({"request": request, "response": response}));
-        input.extend([
-            (
-                "known_experiments".to_owned(),
-                experiments
-                    .map(|(key, experiment)| json!({"key": key, "flag": experiment.flag}))
-                    .collect(),
-            ),
-            (
-                "known_metrics".to_owned(),
-                self.catalog
-                    .metrics
-                    .iter()
-                    .take(MAX_NAMES)
-                    .cloned()
-                    .collect(),
-            ),
-            ("history".to_owned(), history.collect()),
-            ("lookups".to_owned(), json!(lookups)),
-            (
-                "now".to_owned(),
-                jiff::Timestamp::from_second(self.catalog.now)
-                    .unwrap_or_default()
-                    .to_string()
-                    .into(),
-            ),
-        ]);
-
-        Value::from(input).to_string()
-    }
-
     /// Names that do not exist are rejected. Where a plan differs from the words that the parser recognized, a note says so.
     /// Errors never quote the reply.
     pub fn read_reply(&self, text: &str, names: &Names, reply: Value) -> Result<Reply, String> {

@@ -29,7 +29,6 @@ pub struct Score {
 
 pub fn read(lines: &str) -> Result<Vec<Case>, String> {
     let numbered = lines
-        .trim_start_matches('\u{feff}')
         .lines()
         .zip(1..)
         .filter(|(line, _)| !line.trim().is_empty());

@@ -6,7 +6,6 @@ use crate::token::{Kind, Token};
 
 impl Parser {
     /// The environment that a request names, if that is one of these and not the catalog's.
-    #[doc(hidden)]
     pub fn other_environment(&self, text: &str, existing: &[String]) -> Option<String> {
         let tokens = self
             .tokens(text.get(..crate::MAX_TEXT_BYTES).unwrap_or(text))
@@ -56,7 +55,6 @@ impl Parser {
     }
 
     /// The environments whose names are words of a request.
-    #[doc(hidden)]
     pub fn environments_in(&self, text: &str, existing: &[String]) -> Vec<String> {
         let name = |token: Token| match token.kind {
             Kind::Environment(name) => Some(name),
@@ -74,7 +72,6 @@ impl Parser {
     }
 
     /// The environments whose flags a question compares, if they are not all the catalog's, and the flags that it names.
-    #[doc(hidden)]
     pub fn comparison(
         &self,
         text: &str,

@@ -4,7 +4,6 @@ mod audience;
 mod catalog;
 mod change;
 mod chat;
-#[doc(hidden)]
 pub mod choice;
 mod clauses;
 mod conditions;
@@ -26,7 +25,6 @@ mod questions;
 mod reasons;
 pub mod request;
 mod rewriting;
-#[doc(hidden)]
 pub mod selection;
 mod tagging;
 mod tasks;
@@ -117,7 +115,6 @@ impl Parser {
     }
 
     /// A parser that knows time zones other than UTC. `zones` returns those that a name may mean.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_zones(self, zones: zones::Lookup) -> Self {
         Self { zones, ..self }

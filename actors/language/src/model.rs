@@ -2,13 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::catalog::normalize;
-use crate::conversation::Reply;
-pub use crate::conversation::{INSTRUCTIONS, schema};
 use crate::grammar::Match;
-use crate::request::{Names, Step, Verb};
 use crate::token::Token;
 use crate::{Action, Condition, Intent, Parser};
 
@@ -37,7 +34,6 @@ impl Parser {
     }
 
     /// The flags that a request names, or else those that it may mean.
-    #[doc(hidden)]
     pub fn flags_meant(&self, text: &str) -> Vec<String> {
         let tokens = self.tokens(text).unwrap_or_default();
         let named: BTreeSet<String> = tokens
@@ -51,38 +47,6 @@ impl Parser {
         } else {
             named.into_iter().collect()
         }
-    }
-
-    /// [`Parser::read_reply`] for one intent, which must not differ from the words that the parser recognized.
-    pub fn read_model_reply(&self, text: &str, reply: Value) -> Result<Intent, String> {
-        let Reply::Request(request) = self.read_reply(text, &Names::default(), reply)? else {
-            return Err("It is no intent.".to_owned());
-        };
-        let [
-            Step {
-                verb: Verb::Flag,
-                lasts_hours: None,
-                intent,
-                ..
-            },
-        ] = request.steps.as_slice()
-        else {
-            return Err("It is no single intent.".to_owned());
-        };
-
-        let (tokens, is_question) = self.prepare(text)?;
-        if intent.action.is_change() {
-            if is_question || tokens.has("unsafe_for_model") {
-                return Err(
-                    "A model may not plan a change from a question, negation, exception, condition or date."
-                        .to_owned(),
-                );
-            }
-
-            self.check_grounding(intent, &tokens)?;
-        }
-
-        Ok(intent.clone())
     }
 
     /// A change must keep everything that the parser recognized, and add no number.

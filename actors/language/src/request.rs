@@ -69,21 +69,16 @@ pub enum Verb {
     /// The flags without an evaluation in a period.
     Unused,
     /// The rollouts under way, or with the value "halted" those that do not progress.
-    #[doc(hidden)]
     Rollouts,
     /// How the flags of two environments differ.
-    #[doc(hidden)]
     Comparison,
     /// The flags that a flag requires and that require it, or without a flag all prerequisites.
-    #[doc(hidden)]
     Dependencies,
     /// The freeze windows.
-    #[doc(hidden)]
     Freezes,
 }
 
 /// What a change did to a flag.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
@@ -120,13 +115,10 @@ pub struct Step {
     pub amount: f64,
     pub direction: Option<Direction>,
     /// The conditions of a list of experiments.
-    #[doc(hidden)]
     pub selection: crate::selection::Selection,
     /// It asks only for the changes of this kind.
-    #[doc(hidden)]
     pub event: Option<Event>,
     /// The intent's author is a team.
-    #[doc(hidden)]
     pub by_team: bool,
     /// It is undone after this many hours.
     pub lasts_hours: Option<f64>,
@@ -135,19 +127,14 @@ pub struct Step {
     /// Its audience is everyone except some, who must not have the flag.
     pub excepts: bool,
     /// It sets a share to 0%, and does not ask to turn the flag off.
-    #[doc(hidden)]
     pub is_zero_share: bool,
     /// It speaks of the flag's default, which serves only those whom no rule serves.
-    #[doc(hidden)]
     pub names_default: bool,
     /// It asks for a rollout that no guardrail watches.
-    #[doc(hidden)]
     pub by_time: bool,
     /// What its share is a share of, if not of users: "accounts" or "tenants".
-    #[doc(hidden)]
     pub unit: String,
     /// The attribute that identifies those. Empty if none is known to.
-    #[doc(hidden)]
     pub unit_attribute: String,
     /// The metrics that a question names, or the guardrails of a new experiment.
     pub metrics: Vec<String>,

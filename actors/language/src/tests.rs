@@ -275,13 +275,12 @@ fn a_model_cannot_depart_from_the_sentence() {
     let reply = json!({"action": "enable", "flag": "dark-mode", "percent": 10, "hours": null, "query": "",
         "audience": [{"attribute": "plan", "values": ["premium"]}]});
     assert!(parser.parse(text).unwrap_err().is_wording);
-    assert_eq!(
-        parser
-            .read_model_reply(text, reply.clone())
-            .unwrap()
-            .percent,
-        Some(10.0)
-    );
+
+    let is_taken_without_a_note = |text: &str, reply| {
+        let read = parser.read_reply(text, &crate::request::Names::default(), reply);
+        matches!(read, Ok(crate::conversation::Reply::Request(request)) if request.notes.is_empty())
+    };
+    assert!(is_taken_without_a_note(text, reply.clone()));
 
     for (field, value) in [
         ("action", json!("archive")),
@@ -293,18 +292,11 @@ fn a_model_cannot_depart_from_the_sentence() {
     ] {
         let mut altered = reply.clone();
         altered[field] = value;
-        assert!(parser.read_model_reply(text, altered).is_err(), "{field}");
+        assert!(!is_taken_without_a_note(text, altered), "{field}");
     }
 
-    for text in [
-        format!("{text}?"),
-        format!("never {text}"),
-        format!("{text} tomorrow"),
-    ] {
-        assert!(
-            parser.read_model_reply(&text, reply.clone()).is_err(),
-            "{text}"
-        );
+    for text in [format!("{text}?"), format!("never {text}")] {
+        assert!(!is_taken_without_a_note(&text, reply.clone()), "{text}");
     }
 
     assert!(

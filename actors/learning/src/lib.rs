@@ -20,7 +20,6 @@ pub use scores::Scores;
 pub use training::{MAX_EXAMPLES, MIN_CLEANUP_EXAMPLES, MIN_EXAMPLES, Training};
 
 /// The name of the plain rule that gives every case the team's own rate.
-#[doc(hidden)]
 pub const BASE_RATE: &str = "base_rate";
 
 /// Returns true when training should stop. Polled between solver rounds.

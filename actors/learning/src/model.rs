@@ -150,7 +150,6 @@ impl Model {
     }
 
     /// The name of the model's algorithm, or `base_rate` if it gives every case the same probability.
-    #[doc(hidden)]
     pub fn method(&self) -> &'static str {
         if self.classifier().0.is_base_rate() {
             crate::BASE_RATE

@@ -16,7 +16,6 @@ use crate::{Algorithm, Cancel, Error, Model, Scores, check_cancelled};
 
 pub const MIN_EXAMPLES: usize = 40;
 /// The fewest removed flags from which the stale-flag model is trained. It is low because a team removes few flags.
-#[doc(hidden)]
 pub const MIN_CLEANUP_EXAMPLES: usize = 20;
 /// Training uses only this many of the newest examples.
 pub const MAX_EXAMPLES: usize = 20_000;

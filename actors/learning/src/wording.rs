@@ -192,7 +192,6 @@ impl Predictor {
     }
 
     /// A model that compares a wording with its control. It is not tested, so the caller must do that on other results.
-    #[doc(hidden)]
     pub fn fit_untested(examples: &[Example]) -> Option<Self> {
         let (older, newer) = split(examples)?;
         let scored = paired_scores(&ridge(older)?.0, newer);
@@ -208,7 +207,6 @@ impl Predictor {
     }
 
     /// Whether this model, which was fitted to `examples`, ranked the newer ones better than `other` does.
-    #[doc(hidden)]
     pub fn beats(&self, other: &Self, examples: &[Example]) -> bool {
         let Some((_, newer)) = split(examples) else {
             return false;
@@ -244,15 +242,15 @@ impl Predictor {
 #[cfg(test)]
 mod tests {
     use rand::rngs::StdRng;
-    use rand::{Rng as _, SeedableRng as _};
+    use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
 
     fn history(seed: u64, strength: f64) -> Vec<Example> {
         let mut random = StdRng::seed_from_u64(seed);
         let mut example = || {
-            let features: Vec<f64> = (0..8).map(|_| random.gen_range(-1.0..1.0)).collect();
-            let effect = strength * features[0] + random.gen_range(-0.2..0.2);
+            let features: Vec<f64> = (0..8).map(|_| random.random_range(-1.0..1.0)).collect();
+            let effect = strength * features[0] + random.random_range(-0.2..0.2);
             Example {
                 features,
                 control: None,

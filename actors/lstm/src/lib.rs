@@ -4,7 +4,7 @@ mod network;
 #[cfg(test)]
 mod tests;
 
-pub use featureops_detection::Error;
+use featureops_detection::Error;
 use featureops_detection::baseline::Baseline;
 use network::{Network, PARAMETERS};
 

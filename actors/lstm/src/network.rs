@@ -3,8 +3,8 @@
 use candle_core::{DType, Device, Module, Result, Tensor, Var};
 use candle_nn::{AdamW, LSTM, LSTMConfig, Linear, Optimizer, RNN, VarBuilder};
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 
 use crate::WINDOW;
 
@@ -80,13 +80,13 @@ pub fn train(examples: &[Vec<f32>], seed: u64) -> Result<Vec<f32>> {
     // candle's own initializers cannot be seeded on the CPU.
     let mut rng = StdRng::seed_from_u64(seed);
     let initial: Vec<f32> = (0..PARAMETERS)
-        .map(|_| rng.gen_range(-0.35..0.35))
+        .map(|_| rng.random_range(-0.35..0.35))
         .collect();
     let weights = Var::new(initial.as_slice(), &Device::Cpu)?;
     let mut optimizer = AdamW::new_lr(vec![weights.clone()], LEARNING_RATE)?;
     for step in 0..STEPS {
         let batch: Vec<f32> = examples
-            .choose_multiple(&mut rng, BATCH)
+            .sample(&mut rng, BATCH)
             .flatten()
             .copied()
             .collect();

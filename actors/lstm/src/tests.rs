@@ -1,7 +1,7 @@
 //! Training, the backtest and the stored form.
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use super::*;
 
@@ -25,7 +25,7 @@ fn wins_on_a_cycle_that_the_baseline_does_not_know() {
 #[test]
 fn loses_on_noise() {
     let mut rng = StdRng::seed_from_u64(2);
-    let values: Vec<f64> = (0..400).map(|_| rng.gen_range(90.0..110.0)).collect();
+    let values: Vec<f64> = (0..400).map(|_| rng.random_range(90.0..110.0)).collect();
     let backtest = train(&values, 0, 1).unwrap().backtest;
     assert!(!backtest.wins, "{backtest:?}");
 }

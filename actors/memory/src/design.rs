@@ -659,23 +659,11 @@ pub fn design(
     memory: &Memory,
     environment: &Environment,
 ) -> Result<GoalDesign, Error> {
-    design_with_funnel(request, memory, environment, &Vec::new)
+    design_with_ideas(request, memory, environment, &Vec::new, &[])
 }
 
-/// Like [`design`], with the steps that users really took, and the share who reach each. `steps` is asked after the metric was observed.
-///
-/// # Errors
-/// As for [`design`].
-pub fn design_with_funnel(
-    request: &DesignExperimentRequest,
-    memory: &Memory,
-    environment: &Environment,
-    steps: &dyn Fn() -> Vec<(String, f64)>,
-) -> Result<GoalDesign, Error> {
-    design_with_ideas(request, memory, environment, steps, &[])
-}
-
-/// Like [`design_with_funnel`], with changes that a language model proposed. They come after what the data suggests.
+/// Like [`design`], with the steps that users really took and the share who reach each, and with changes that a language
+/// model proposed. `steps` is asked after the metric was observed. The `ideas` come after what the data suggests.
 ///
 /// # Errors
 /// As for [`design`].

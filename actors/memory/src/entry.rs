@@ -16,8 +16,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, id_of};
 
-#[doc(hidden)]
-pub use crate::prior::{is_loss, is_win};
+use crate::prior::is_win;
 use crate::text::spaced;
 use crate::{Error, MAX_TEXT_BYTES, patterns, require};
 
@@ -461,7 +460,6 @@ pub fn meaning(entry: &MemoryEntry) -> String {
 }
 
 /// What the team concluded and learned, which is embedded apart from what was tested. `None` if it wrote nothing.
-#[doc(hidden)]
 pub fn notes(entry: &MemoryEntry) -> Option<String> {
     let notes = format!("{} {}", entry.learned, entry.conclusion);
     Some(notes.trim().to_owned()).filter(|notes| !notes.is_empty())

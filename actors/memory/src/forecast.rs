@@ -18,7 +18,6 @@ use crate::{Memory, Z_95, direction, headlines};
 pub const BASE_RATE: &str = "base_rate";
 pub const SIMILAR: &str = "similar";
 pub const TEXT: &str = "text";
-#[doc(hidden)]
 pub const HEADLINES: &str = "headlines";
 
 const WORD_FEATURES: usize = 256;
@@ -67,7 +66,6 @@ pub fn wordings_in(text: &str) -> (&str, Option<&str>) {
 }
 
 /// What a model of wordings reads: the text's words, and its embedding if there are any. `None` if that embedding is missing.
-#[doc(hidden)]
 pub fn features(text: &str, vectors: Option<Vectors>) -> Option<Vec<f64>> {
     let spaced = spaced(text);
     let words: BTreeSet<&str> = spaced
@@ -92,7 +90,6 @@ pub fn record(matches: &[MemoryMatch]) -> (u32, u32) {
 }
 
 /// As [`record`], for entries.
-#[doc(hidden)]
 pub fn record_of<'a>(entries: impl Iterator<Item = &'a MemoryEntry>) -> (u32, u32) {
     let all = entries.flat_map(results);
     all.fold((0, 0), |(results, wins), effect| {
@@ -115,7 +112,6 @@ fn description(entry: &MemoryEntry) -> &str {
 }
 
 /// A match that tested the text's subject, if none tested the same change. Nothing then says which way the text would go.
-#[doc(hidden)]
 pub fn unclear<'a>(text: &str, matches: &'a [MemoryMatch]) -> Option<&'a MemoryEntry> {
     let is_described = |entry: &MemoryEntry| {
         results(entry).any(|effect| copy(effect.value.as_ref()) != Some(&entry.description))
@@ -270,7 +266,6 @@ impl Memory {
 
     /// The built-in model's forecast for the headlines `OLD -> NEW`. `None` if the team's own model is better.
     /// `vectors` must come from the built-in embedding model.
-    #[doc(hidden)]
     pub fn forecast_headline(
         &self,
         text: &str,

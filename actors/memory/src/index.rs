@@ -173,7 +173,6 @@ impl Memory {
     }
 
     /// As [`Memory::new`], from the descriptions of the experiments that ran here, and the imported entries.
-    #[doc(hidden)]
     pub fn described(ended: Vec<ExperimentOutcome>, imported: Vec<MemoryEntry>) -> Self {
         let mut entries = Vec::new();
         let mut outcomes = BTreeMap::new();
@@ -191,7 +190,6 @@ impl Memory {
     }
 
     /// The rest of an entry's description. `None` for an import.
-    #[doc(hidden)]
     pub fn outcome(&self, entry: &MemoryEntry) -> Option<&ExperimentOutcome> {
         self.outcomes
             .get(&entry.id)
@@ -232,7 +230,6 @@ impl Memory {
     }
 
     /// How to follow [`Self::history_note`] on the command line.
-    #[doc(hidden)]
     #[must_use]
     pub fn history_hint(&self) -> Option<String> {
         let hint = "`featureops memory import` adds results from another system.";
@@ -313,7 +310,6 @@ impl Memory {
     }
 
     /// The positions and scores of all experiments that match the text, best first.
-    #[doc(hidden)]
     pub fn rank(&self, query: &Query) -> Vec<(usize, f64)> {
         self.ranking(self.relevance(query.text), query, &|_| true)
     }

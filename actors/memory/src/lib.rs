@@ -7,18 +7,14 @@ pub mod design;
 mod direction;
 pub mod entry;
 pub mod forecast;
-#[doc(hidden)]
 pub mod headlines;
 mod index;
 pub mod meta;
 pub mod opportunities;
-#[doc(hidden)]
 pub mod outcome;
 pub mod patterns;
 mod prior;
-#[doc(hidden)]
 pub mod query;
-#[doc(hidden)]
 pub mod repeats;
 pub mod stats;
 mod text;

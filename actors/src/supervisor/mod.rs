@@ -25,7 +25,7 @@ use parking_lot::Mutex;
 pub use progress::{crash, idle, sleep};
 use ractor::{Actor, ActorRef, SpawnErr};
 
-pub use crate::directory::Standing;
+use crate::directory::Standing;
 
 /// How long a task stays suspended after too many crashes. Then it gets one more attempt.
 pub const SUSPENSION: Duration = Duration::from_secs(300);

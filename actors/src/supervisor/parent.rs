@@ -9,7 +9,8 @@ use ractor::{Actor, ActorCell, ActorId, ActorProcessingErr, ActorRef, Supervisio
 use tracing::Instrument as _;
 
 use super::progress::Progress;
-use super::{Entry, FlagKey, Restarts, Run, STOP_TIMEOUT, SUSPENSION, Standing, Wrapper};
+use super::{Entry, FlagKey, Restarts, Run, STOP_TIMEOUT, SUSPENSION, Wrapper};
+use crate::directory::Standing;
 
 /// Time is counted in ticks, so that tasks do not look hung after the whole process was paused.
 const TICK: Duration = Duration::from_secs(1);

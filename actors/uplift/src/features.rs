@@ -51,7 +51,6 @@ impl Column {
     }
 
     /// The users of control and of the treatment who have an outcome, for each common value and last for all others.
-    #[doc(hidden)]
     #[must_use]
     pub fn users_by_variant(&self, data: &Data) -> Vec<[u64; 2]> {
         let rows: Vec<usize> = (0..self.rows().min(data.treated.len()))

@@ -1,7 +1,7 @@
 //! Ranking metrics. For a 0/1 outcome, Qini and AUUC follow scikit-uplift's definitions.
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::Z_95;
 
@@ -112,7 +112,7 @@ pub fn qini(users: &[Ranked], seed: u64) -> Qini {
     let mut rng = StdRng::seed_from_u64(seed);
     let resample = |_| {
         (area(&curve(&users, qini_height, &mut || {
-            2.0 * f64::from(rng.r#gen::<bool>())
+            2.0 * f64::from(rng.random::<bool>())
         })) - actual)
             .powi(2)
     };

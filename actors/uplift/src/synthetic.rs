@@ -3,7 +3,7 @@
 use std::f64::consts::PI;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_distr::StandardNormal;
 
 use crate::{Column, Data, Score, Values};
@@ -25,7 +25,7 @@ pub fn generate(mode: Mode, users: usize, seed: u64) -> (Data, Vec<f64>) {
     for _ in 0..users {
         let x: [f64; 5] = std::array::from_fn(|_| {
             if mode == Mode::Confounded {
-                rng.r#gen()
+                rng.random()
             } else {
                 rng.sample(StandardNormal)
             }
@@ -45,7 +45,7 @@ pub fn generate(mode: Mode, users: usize, seed: u64) -> (Data, Vec<f64>) {
             ),
         };
 
-        let treated = rng.gen_bool(assignment);
+        let treated = rng.random_bool(assignment);
         data.treated.push(treated);
         data.outcomes.push(
             baseline + (f64::from(treated) - 0.5) * effect + rng.sample::<f64, _>(StandardNormal),

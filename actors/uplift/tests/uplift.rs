@@ -7,7 +7,7 @@ use featureops_uplift::metrics::{Ranked, qini};
 use featureops_uplift::synthetic::{Mode, generate, pehe};
 use featureops_uplift::{Column, Data, Error, Fit, Options, Values, fit};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 fn options() -> Options {
     Options {
@@ -28,10 +28,10 @@ fn shop(users: usize, seed: u64, effects: [f64; 2]) -> Data {
     let mut data = Data::default();
     let mut tenures = Vec::new();
     for row in 0..users {
-        let tenure = rng.r#gen::<f64>();
-        let treated = rng.gen_ratio(1, 3);
+        let tenure = rng.random::<f64>();
+        let treated = rng.random_ratio(1, 3);
         data.outcomes.push(f64::from(
-            rng.gen_bool(0.2 + 0.4 * tenure + f64::from(treated) * effects[row % 2]),
+            rng.random_bool(0.2 + 0.4 * tenure + f64::from(treated) * effects[row % 2]),
         ));
         data.treated.push(treated);
         tenures.push(if row % 17 == 0 { f64::NAN } else { tenure });

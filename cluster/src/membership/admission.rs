@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::internal::levels;
 use featureops_proto::peer::HelloResponse;
 use openraft::ChangeMembers;
 
@@ -16,7 +15,7 @@ use crate::membership::members::{
     ChangeError, MEMBERS_MAX, Newcomer, Standing, hello, made, refused,
 };
 use crate::peer::network::target_of;
-use crate::peer::{LEVEL, LEVEL_MIN, Target, wire};
+use crate::peer::{Target, wire};
 use crate::proposer::Proposer;
 use crate::raft::types::Peer;
 
@@ -149,26 +148,12 @@ fn check_newcomer<F: Fold>(
         ));
     }
 
-    if found.level < LEVEL_MIN {
-        return refused(format!(
-            "node {node} uses peer protocol version {} and this cluster uses {LEVEL}; upgrade it",
-            found.level
-        ));
-    }
-
     let level = proposer.shared().read(Fold::feature_level);
-
-    // A release that predates feature levels reports 0 and supports level 1.
-    if found.feature_level_max.max(levels::FIRST) < level {
+    if found.feature_level_max < level {
         return refused(format!(
             "node {node} (release {}) supports feature levels up to {}, and the cluster is at {level}: \
                  start a release that supports level {level} there",
-            if found.release.is_empty() {
-                "unknown"
-            } else {
-                &found.release
-            },
-            found.feature_level_max.max(levels::FIRST)
+            found.release, found.feature_level_max
         ));
     }
 

@@ -21,7 +21,7 @@ use tonic::Code;
 use crate::fold::Fold;
 use crate::membership::members::hello;
 use crate::peer::proof::PeerKey;
-use crate::peer::{LEVEL_OF_PROOFS, Target, Use, is_loopback};
+use crate::peer::{Target, Use, is_loopback};
 use crate::proposer::{Proposer, unless_closing};
 use crate::raft::types::Peer;
 
@@ -65,14 +65,6 @@ async fn hand<F: Fold>(
     key: &PeerKey,
 ) -> Result<(), String> {
     let node = found.node;
-    if found.level < LEVEL_OF_PROOFS {
-        return Err(format!(
-            "node {node} uses peer protocol version {}, but peer authentication requires \
-             {LEVEL_OF_PROOFS}; upgrade it",
-            found.level
-        ));
-    }
-
     if !proposer.options().secured && !is_loopback(&target.address) {
         return Err(format!(
             "node {node} at {} is not on this machine, and the peer port has no TLS, so the peer key is \
@@ -164,7 +156,7 @@ async fn look<F: Fold>(proposer: &Proposer<F>, round: &mut Round) -> Result<(), 
 
     if let Some(key) = held {
         let is_open = proposer.shared().read(|state| state.admits("").is_ok());
-        lacking.retain(|(_, found)| found.peer_key_id == 0 && found.level >= LEVEL_OF_PROOFS);
+        lacking.retain(|(_, found)| found.peer_key_id == 0);
         if !is_open && let Some((target, _)) = lacking.first() {
             return Err(format!(
                 "node {} has no peer.key, and this cluster has tokens: copy it (mode 0600) from another member's data folder \
@@ -186,13 +178,6 @@ async fn look<F: Fold>(proposer: &Proposer<F>, round: &mut Round) -> Result<(), 
     };
 
     for (target, found) in &lacking {
-        if found.level < LEVEL_OF_PROOFS {
-            return Err(format!(
-                "node {} runs a release without peer keys; upgrade it",
-                target.node
-            ));
-        }
-
         if found.peer_key_id != 0 && found.peer_key_id != key.id() {
             return Err(format!(
                 "node {} has a peer key, and the leader, node {}, has none: copy peer.key (mode 0600) from there",

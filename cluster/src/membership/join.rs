@@ -10,20 +10,20 @@ use openraft::async_runtime::watch::WatchReceiver;
 use tokio::sync::watch;
 use tonic::Code;
 
-use featureops_proto::internal::levels;
+use featureops_proto::internal::backoff::Backoff;
 
 use crate::fold::Fold;
 use crate::membership::members::{Change, ChangeError, Newcomer, ask, change, hello};
 use crate::peer::Target;
 use crate::proposer::{ProposeError, Proposer, unless_closing};
 
-/// Waits between two rounds, in milliseconds; doubles from the first to the last.
-const RETRY_MS: (u64, u64) = (100, 3_000);
+/// The waits between two rounds.
+const RETRY: Backoff = Backoff::from_millis(100, 3_000);
 /// Maximum join addresses.
 pub const SEEDS_MAX: usize = featureops_state::MAX_MEMBERS;
 
-/// Waits between checks of join addresses that belong to another cluster, in milliseconds.
-const STRAY_MS: (u64, u64) = (1_000, 30_000);
+/// Waits between checks of join addresses that belong to another cluster.
+const STRAY_RETRY: Backoff = Backoff::from_millis(1_000, 30_000);
 
 /// The status of joining.
 #[derive(Clone, Debug, Default)]
@@ -55,9 +55,10 @@ pub(crate) async fn join<F: Fold>(
     awaited: watch::Sender<Joining>,
 ) {
     let mut closing = proposer.closing();
-    let mut wait_ms = RETRY_MS.0;
+    let mut backoff = RETRY;
     let mut said = String::new();
     while !is_member(&proposer) {
+        let is_first_round = backoff == RETRY;
         let round = async {
             let addresses = seeds.borrow_and_update().clone();
             let why = ask_around(&proposer, &addresses).await.err();
@@ -65,7 +66,7 @@ pub(crate) async fn join<F: Fold>(
             // A bootstrapping node becomes its own first member shortly after startup.
             if let Some(why) = &why
                 && *why != said
-                && wait_ms > RETRY_MS.0
+                && !is_first_round
             {
                 tracing::warn!(why, "not a member yet");
                 said.clone_from(why);
@@ -77,7 +78,7 @@ pub(crate) async fn join<F: Fold>(
             });
 
             tokio::select! {
-                () = tokio::time::sleep(Duration::from_millis(wait_ms)) => {}
+                () = tokio::time::sleep(backoff.next_wait()) => {}
                 _ = seeds.changed() => {}
             }
         };
@@ -85,12 +86,11 @@ pub(crate) async fn join<F: Fold>(
         let Some(()) = unless_closing(&mut closing, round).await else {
             return;
         };
-        wait_ms = wait_ms.saturating_mul(2).min(RETRY_MS.1);
     }
 
     awaited.send_replace(Joining::default());
     let strays = async {
-        let mut wait_ms = STRAY_MS.0;
+        let mut backoff = STRAY_RETRY;
         loop {
             let addresses = seeds.borrow_and_update().clone();
             let (ignored, is_known) = look_at(&proposer, &addresses).await;
@@ -110,8 +110,7 @@ pub(crate) async fn join<F: Fold>(
             if is_well {
                 return;
             }
-            tokio::time::sleep(Duration::from_millis(wait_ms)).await;
-            wait_ms = wait_ms.saturating_mul(2).min(STRAY_MS.1);
+            tokio::time::sleep(backoff.next_wait()).await;
         }
     };
 
@@ -211,7 +210,7 @@ async fn ask_around<F: Fold>(proposer: &Proposer<F>, seeds: &[String]) -> Result
         };
 
         let level_max = proposer.shared().read(Fold::feature_level_max);
-        if found.feature_level > level_max.max(levels::FIRST) {
+        if found.feature_level > level_max {
             why = format!(
                 "the cluster of node {} at {seed} is at feature level {}, and this build (release {}) \
                  supports levels up to {level_max}: start a release that supports level {} here",

@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use featureops_proto::internal::backoff::Backoff;
 use featureops_proto::log::ClusterMember;
 use featureops_proto::peer::{
     Admit, ChangeRequest, HelloResponse, Replace, change_request, change_response,
@@ -251,7 +252,7 @@ pub(crate) async fn change<F: Fold>(
 ) -> Result<u64, ChangeError> {
     let begun = Instant::now();
     let until = begun + Duration::from_millis(CHANGE_MS_MAX);
-    let mut wait = Duration::from_millis(20);
+    let mut backoff = Backoff::from_millis(20, 500);
     loop {
         proposer.check_quorum(begun)?;
         let answered = match proposer
@@ -267,11 +268,11 @@ pub(crate) async fn change<F: Fold>(
             Err(ChangeError::Failed(ProposeError::NotLeader { .. }))
         );
 
+        let wait = backoff.next_wait();
         if !again || Instant::now() + wait >= until {
             return answered;
         }
         tokio::time::sleep(wait).await;
-        wait = wait.saturating_mul(2).min(Duration::from_millis(500));
     }
 }
 

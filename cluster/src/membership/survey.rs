@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use featureops_proto::internal::levels;
-
 use crate::fold::Fold;
 use crate::membership::members::members;
 use crate::peer::Target;
@@ -27,6 +25,8 @@ pub struct Surveyed {
     pub leads: bool,
     /// Its release; empty if not reported.
     pub release: String,
+    /// The cluster's feature level, as far as it has applied the log.
+    pub feature_level: u32,
     /// The highest feature level that it supports; 0 if it did not answer.
     pub feature_level_max: u32,
     /// Response time, in milliseconds.
@@ -66,13 +66,10 @@ pub(crate) async fn survey<F: Fold>(proposer: &Proposer<F>) -> Vec<Surveyed> {
 
         async move {
             if target.node == own_node {
-                let feature_level_max = proposer
-                    .shared()
-                    .read(Fold::feature_level_max)
-                    .max(levels::FIRST);
                 return Surveyed {
                     release: proposer.options().release.clone(),
-                    feature_level_max,
+                    feature_level: proposer.shared().read(Fold::feature_level),
+                    feature_level_max: proposer.shared().read(Fold::feature_level_max),
                     heartbeat_ms: proposer.peers().pace().heartbeat_ms,
                     ..surveyed
                 };
@@ -108,7 +105,8 @@ async fn ask<F: Fold>(proposer: &Proposer<F>, target: &Target, surveyed: Surveye
         }
         Ok(said) => Surveyed {
             release: said.release,
-            feature_level_max: said.feature_level_max.max(levels::FIRST),
+            feature_level: said.feature_level,
+            feature_level_max: said.feature_level_max,
             answer_ms,
             heartbeat_ms: said.heartbeat_ms,
             clock_ahead_ms: said

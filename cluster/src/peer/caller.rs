@@ -5,8 +5,8 @@ use prost::Message;
 use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use super::LEVEL;
 use super::proof::PeerKey;
-use super::{LEVEL_MIN, LEVEL_OF_PROOFS};
 use crate::raft::Identity;
 
 /// Name of the metadata that holds the caller.
@@ -60,9 +60,9 @@ pub fn check(
 ) -> Result<Caller, Status> {
     let caller = read(metadata)?;
     let refuse = |why: String| Err(Status::failed_precondition(why));
-    if caller.level < LEVEL_MIN {
+    if caller.level < LEVEL {
         return refuse(format!(
-            "node {} uses peer protocol version {}, but node {} needs at least {LEVEL_MIN}: upgrade node {}",
+            "node {} uses peer protocol version {}, but node {} needs at least {LEVEL}: upgrade node {}",
             caller.node, caller.level, identity.node, caller.node
         ));
     }
@@ -127,26 +127,14 @@ pub fn check(
 
 /// The error message for a call without a valid proof.
 fn unproven(caller: &Caller, identity: &Identity) -> String {
-    let what = match (caller.proof.is_empty(), caller.level < LEVEL_OF_PROOFS) {
-        (true, true) => {
-            return format!(
-                "node {} runs a release without peer authentication, which node {} requires; upgrade node \
-                 {} and copy peer.key (mode 0600) from another member's data folder",
-                caller.node, identity.node, caller.node
-            );
-        }
-        (true, false) => "cannot authenticate as a member: it has no peer.key",
-        (false, _) => "uses a different peer key than",
-    };
-
-    let whose = if caller.proof.is_empty() {
-        String::new()
+    let what = if caller.proof.is_empty() {
+        "cannot authenticate as a member: it has no peer.key".to_owned()
     } else {
-        format!(" node {}", identity.node)
+        format!("uses a different peer key than node {}", identity.node)
     };
 
     format!(
-        "node {} {what}{whose}; copy peer.key (mode 0600) from a healthy member into the affected node's data \
+        "node {} {what}; copy peer.key (mode 0600) from a healthy member into the affected node's data \
          folder, or rejoin it with an empty folder",
         caller.node
     )
@@ -168,7 +156,7 @@ mod tests {
             cluster: 7,
             node: 1,
             incarnation: 10,
-            level: 1,
+            level: LEVEL,
             to_node: 2,
             to_incarnation: 20,
             ..Caller::default()
@@ -187,7 +175,7 @@ mod tests {
         for (refused, part) in [
             (
                 Caller {
-                    level: 0,
+                    level: LEVEL - 1,
                     ..caller()
                 },
                 "upgrade node 1",
@@ -265,9 +253,9 @@ mod tests {
     fn a_node_with_a_key_requires_a_proof_except_for_joining() {
         let key = PeerKey::new([1; 32]);
         let other = PeerKey::new([2; 32]);
-        let with = |key: &PeerKey, caller: Caller| Caller {
-            proof: key.proof(&caller),
-            ..caller
+        let with = |key: &PeerKey, mut caller: Caller| {
+            key.sign(&mut caller);
+            caller
         };
 
         let checked = |caller: &Caller, identity: &Identity, purpose| {
@@ -277,23 +265,12 @@ mod tests {
                 .map_err(|status| status.message().to_owned())
         };
 
-        let caller = Caller {
-            level: 2,
-            ..caller()
-        };
-
+        let caller = caller();
         let good = with(&key, caller.clone());
         for purpose in [Purpose::Raft, Purpose::Write] {
             assert_eq!(checked(&good, &OWN, purpose), Ok(good.clone()));
             for (refused, part) in [
                 (caller.clone(), "cannot authenticate as a member"),
-                (
-                    Caller {
-                        level: 1,
-                        ..caller.clone()
-                    },
-                    "upgrade node 1",
-                ),
                 (with(&other, caller.clone()), "a different peer key"),
                 // Another node's proof, and one that was meant for another node.
                 (

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use featureops_proto::internal::backoff::Backoff;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 use tonic::transport::{Channel, Endpoint, Uri};
@@ -14,8 +15,8 @@ use tower::Service;
 
 use crate::environment::{BoxFuture, BoxStream, Clock, Transport};
 
-/// The initial and maximum backoff after a failed connection attempt, in milliseconds.
-const BACKOFF_MS: (u64, u64) = (25, 400);
+/// The waits after failed connection attempts.
+const RECONNECT: Backoff = Backoff::from_millis(25, 400);
 /// The keepalive interval and timeout of an idle link, in milliseconds.
 const PING_MS: u64 = 1_000;
 /// Maximum cached links. Only wrong addresses can exceed the cluster's size.
@@ -43,8 +44,9 @@ pub(super) struct Links {
 
 /// When the next attempt to connect is made, at the earliest.
 #[derive(Default)]
-struct Backoff {
-    wait_ms: u64,
+struct Retry {
+    /// Absent until an attempt fails.
+    backoff: Option<Backoff>,
     not_before_ms: u64,
     /// Why the last one failed.
     why: String,
@@ -89,7 +91,7 @@ impl Links {
             clock: Arc::clone(&self.clock),
             connect: self.connect,
             address: address.to_owned(),
-            backoff: Arc::default(),
+            retry: Arc::default(),
         };
         // The URI only selects HTTP; the connector knows the address.
         Endpoint::from_static("http://peer")
@@ -118,7 +120,7 @@ struct Connector {
     clock: Arc<dyn Clock>,
     connect: Duration,
     address: String,
-    backoff: Arc<Mutex<Backoff>>,
+    retry: Arc<Mutex<Retry>>,
 }
 
 impl Service<Uri> for Connector {
@@ -132,16 +134,16 @@ impl Service<Uri> for Connector {
 
     fn call(&mut self, _: Uri) -> Self::Future {
         let address = self.address.clone();
-        let backoff = Arc::clone(&self.backoff);
+        let retry = Arc::clone(&self.retry);
         let clock = Arc::clone(&self.clock);
         let transport = Arc::clone(&self.transport);
         let within = self.connect;
         Box::pin(async move {
             {
                 // Repeat the same error, because alternating errors would each be logged as new.
-                let backoff = backoff.lock();
-                if clock.monotonic_ms() < backoff.not_before_ms {
-                    return Err(NotConnected(backoff.why.clone()));
+                let retry = retry.lock();
+                if clock.monotonic_ms() < retry.not_before_ms {
+                    return Err(NotConnected(retry.why.clone()));
                 }
             }
 
@@ -159,18 +161,18 @@ impl Service<Uri> for Connector {
                 }
             };
 
-            let mut backoff = backoff.lock();
+            let mut retry = retry.lock();
             match connected {
                 Ok(stream) => {
-                    *backoff = Backoff::default();
+                    *retry = Retry::default();
                     Ok(TokioIo::new(stream))
                 }
                 Err(error) => {
-                    let (first_ms, last_ms) = BACKOFF_MS;
-                    backoff.wait_ms = backoff.wait_ms.saturating_mul(2).clamp(first_ms, last_ms);
-                    backoff.not_before_ms = clock.monotonic_ms().saturating_add(backoff.wait_ms);
-                    backoff.why = error.to_string();
-                    Err(NotConnected(backoff.why.clone()))
+                    let wait = retry.backoff.get_or_insert(RECONNECT).next_wait();
+                    let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+                    retry.not_before_ms = clock.monotonic_ms().saturating_add(wait_ms);
+                    retry.why = error.to_string();
+                    Err(NotConnected(retry.why.clone()))
                 }
             }
         })
@@ -227,7 +229,7 @@ mod tests {
                 clock: Arc::clone(&lab) as Arc<dyn Clock>,
                 connect: Duration::from_secs(1),
                 address: "node-2:7401".to_owned(),
-                backoff: Arc::default(),
+                retry: Arc::default(),
             };
             let mut attempt = connector.call(Uri::from_static("http://peer"));
             let mut alone = Context::from_waker(std::task::Waker::noop());

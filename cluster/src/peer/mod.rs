@@ -61,14 +61,8 @@ pub mod rpc {
 
 pub(crate) type Client = rpc::peer_service_client::PeerServiceClient<Channel>;
 
-/// Level of the peer protocol that this release speaks.
+/// Level of the peer protocol that every release speaks, and the oldest that this one accepts.
 pub const LEVEL: u32 = 3;
-/// The first level with authenticated calls.
-pub const LEVEL_OF_PROOFS: u32 = 2;
-/// The first level at which callers send their folder's start.
-pub const LEVEL_OF_LIVES: u32 = 3;
-/// Oldest level it still understands.
-pub const LEVEL_MIN: u32 = 1;
 /// Maximum message size in bytes: one entry of 8 MiB or several totaling 4 MiB, plus overhead.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;
 /// Maximum size of an unauthenticated message in bytes, which holds only an address and a token.

@@ -22,7 +22,6 @@ use featureops_proto::peer::Caller;
 use parking_lot::RwLock;
 use ring::hmac;
 
-use super::LEVEL_OF_LIVES;
 use crate::environment::{Entropy, Environment};
 
 /// Bytes of a peer key.
@@ -77,26 +76,18 @@ impl PeerKey {
         u64::from_be_bytes(first).max(1)
     }
 
-    /// The proof of a caller, 32 bytes.
-    #[must_use]
-    pub fn proof(&self, caller: &Caller) -> Vec<u8> {
-        hmac::sign(&self.hmac(), &proven(caller)).as_ref().to_vec()
-    }
-
     /// Writes both proofs of a caller.
     pub fn sign(&self, caller: &mut Caller) {
-        caller.proof = self.proof(caller);
+        caller.proof = hmac::sign(&self.hmac(), &proven(caller)).as_ref().to_vec();
         caller.life_proof = hmac::sign(&self.hmac(), &lives(caller)).as_ref().to_vec();
     }
 
-    /// Verifies a caller's proof in constant time. If the caller's level has folder starts, their proof is
-    /// verified too.
+    /// Verifies a caller's proofs in constant time.
     #[must_use]
     pub fn proves(&self, caller: &Caller) -> bool {
         let key = self.hmac();
-        let is_old = caller.level < LEVEL_OF_LIVES;
         hmac::verify(&key, &proven(caller), &caller.proof).is_ok()
-            && (is_old || hmac::verify(&key, &lives(caller), &caller.life_proof).is_ok())
+            && hmac::verify(&key, &lives(caller), &caller.life_proof).is_ok()
     }
 }
 
@@ -246,7 +237,7 @@ mod tests {
             cluster: 7,
             node: 1,
             incarnation: 10,
-            level: 2,
+            level: crate::peer::LEVEL,
             to_node: 2,
             to_incarnation: 20,
             ..Caller::default()
@@ -257,7 +248,7 @@ mod tests {
     fn a_proof_is_bound_to_one_caller_target_and_key() {
         let key = PeerKey::new([3; PEER_KEY_BYTES]);
         let mut good = caller();
-        good.proof = key.proof(&good);
+        key.sign(&mut good);
         assert!(key.proves(&good) && good.proof.len() == 32);
         assert!(!PeerKey::new([4; PEER_KEY_BYTES]).proves(&good));
         for other in [
@@ -299,12 +290,11 @@ mod tests {
     }
 
     #[test]
-    fn folder_starts_are_authenticated_at_levels_that_have_them() {
+    fn folder_starts_are_authenticated() {
         use featureops_proto::peer::Life;
         let key = PeerKey::new([3; PEER_KEY_BYTES]);
         let life = |number| Some(Life { number, boot: 9 });
         let mut good = Caller {
-            level: LEVEL_OF_LIVES,
             life: life(4),
             to_life: life(5),
             ..caller()

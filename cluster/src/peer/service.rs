@@ -27,7 +27,7 @@ use super::caller::{Purpose, check, read};
 use super::install::Receiver;
 use super::proof::{PEER_KEY_BYTES, PeerKey};
 use super::rpc::peer_service_server::PeerService;
-use super::{LEVEL, LEVEL_OF_LIVES, append, failure, wire};
+use super::{LEVEL, append, failure, wire};
 use crate::facts::EventQueue;
 use crate::fold::Fold;
 use crate::membership::belonging::{Refusal, is_outlived, way_back};
@@ -130,16 +130,7 @@ impl<F: Fold> Service<F> {
             return Ok(caller);
         }
 
-        // Below that level, the starts are unauthenticated.
-        let said = |life| {
-            if caller.level < LEVEL_OF_LIVES {
-                None
-            } else {
-                life
-            }
-        };
-
-        let meant = wire::stored_life(said(caller.to_life));
+        let meant = wire::stored_life(caller.to_life);
         if is_outlived(identity.life, meant) {
             self.proposer
                 .outlived(meant, &format!("node {}", caller.node));
@@ -149,7 +140,7 @@ impl<F: Fold> Service<F> {
         }
 
         let known = self.proposer.member(caller.node);
-        let life = wire::stored_life(said(caller.life));
+        let life = wire::stored_life(caller.life);
         let same = known
             .as_ref()
             .filter(|known| known.incarnation == caller.incarnation);
@@ -397,10 +388,7 @@ impl<F: Fold> PeerService for Service<F> {
     async fn vote(&self, request: Request<VoteRequest>) -> Result<Response<VoteResponse>, Status> {
         self.raft_caller(request.metadata()).await?;
         let raft = self.proposer.raft();
-        let own_vote = wire::ballot(&raft.metrics().borrow_watched().vote);
-        let mut request = request.into_inner();
-        wire::name_former_leader(&mut request, own_vote);
-
+        let request = request.into_inner();
         let pre_vote = request.pre_vote;
         let request = wire::raft_vote_request(request).map_err(invalid)?;
         let response = if pre_vote {

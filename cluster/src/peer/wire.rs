@@ -25,7 +25,7 @@ pub const fn life(life: Life) -> peer::Life {
     }
 }
 
-/// The start that a message names; none by a release that does not count them.
+/// The start that a message names.
 #[must_use]
 pub fn stored_life(life: Option<peer::Life>) -> Life {
     life.map_or_else(Life::default, |peer::Life { number, boot }| Life {
@@ -85,7 +85,6 @@ pub fn vote_request(request: &openraft::raft::VoteRequest<Types>, pre_vote: bool
     VoteRequest {
         vote: Some(ballot(&request.vote)),
         last: request.last_log_id.as_ref().map(position),
-        leadership_transfer: request.leadership_transfer_from.is_some(),
         transfer_from: request.leadership_transfer_from.as_ref().map(ballot),
         pre_vote,
     }
@@ -101,16 +100,6 @@ pub fn raft_vote_request(request: VoteRequest) -> io::Result<openraft::raft::Vot
         raft.leadership_transfer_from = Some(vote(request.transfer_from)?);
     }
     Ok(raft)
-}
-
-/// Completes a request from an older release, which does not say which leader handed over.
-///
-/// That leader's term precedes the candidate's, so only a voter in that term names its own leader.
-pub(super) fn name_former_leader(request: &mut VoteRequest, own_vote: Ballot) {
-    let former_term = request.vote.and_then(|vote| vote.term.checked_sub(1));
-    if request.leadership_transfer && former_term == Some(own_vote.term) {
-        request.transfer_from.get_or_insert(own_vote);
-    }
 }
 
 /// raft's answer to a request for a vote.
@@ -230,44 +219,5 @@ pub fn raft_append_response(response: AppendResponse) -> io::Result<StreamAppend
         None => Err(invalid(
             "this release does not support the append response type",
         )),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_older_release_hands_over_only_from_the_term_before() {
-        let leader = Ballot {
-            term: 4,
-            node: 1,
-            committed: true,
-        };
-        for (term, leadership_transfer, expected) in [
-            (5, true, Some(leader)),
-            (5, false, None),
-            (4, true, None),
-            (6, true, None),
-        ] {
-            let candidate = Ballot {
-                term,
-                node: 2,
-                committed: false,
-            };
-            let mut request = VoteRequest {
-                vote: Some(candidate),
-                leadership_transfer,
-                ..VoteRequest::default()
-            };
-
-            name_former_leader(&mut request, leader);
-            let decoded = raft_vote_request(request).unwrap();
-            assert_eq!(
-                decoded.leadership_transfer_from.as_ref().map(ballot),
-                expected
-            );
-            assert_eq!(vote_request(&decoded, false).transfer_from, expected);
-        }
     }
 }

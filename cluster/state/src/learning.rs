@@ -1,10 +1,10 @@
 //! What usage tracking and the learners store. The limits are part of the state machine.
 
-use featureops_proto::internal::levels;
-pub use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
+use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1;
 
 use crate::MAX_ENVIRONMENTS;
+use crate::replay::levels;
 use crate::store::{AggregateKind, Merge, Resource, WhenFull};
 
 /// Evaluations and the time of the last one, by environment, flag and variant.
@@ -38,7 +38,7 @@ pub const FREQUENT_KEYS: AggregateKind = AggregateKind {
 };
 
 /// The feature level from which an import can say where a flag came from.
-pub const ORIGIN_LEVEL: u32 = levels::FLAG_ORIGINS;
+pub(crate) const ORIGIN_LEVEL: u32 = levels::FLAG_ORIGINS;
 
 /// Evaluations that had no key to split by, by environment and flag.
 pub const KEYLESS: AggregateKind = AggregateKind {

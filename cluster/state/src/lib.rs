@@ -15,17 +15,15 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod apply;
+pub mod apply;
 mod clock;
 mod command;
-#[doc(hidden)]
 pub mod consequences;
 mod effect;
 mod events;
 mod experiments;
 mod feature_levels;
 mod flags;
-mod forwarded;
 pub mod guards;
 mod hash_table;
 mod invariant;
@@ -33,71 +31,52 @@ pub mod learning;
 mod ledger;
 mod members;
 mod nesting;
+pub mod replay;
 mod requests;
 mod snapshot;
-#[doc(hidden)]
 pub mod standing;
 mod state;
 pub mod store;
 mod webhooks;
 
-#[doc(hidden)]
 pub use access::accounts;
 pub use access::audit::hash_of as audit_hash;
 pub use access::changes;
-#[doc(hidden)]
 pub use access::teams;
 pub use access::tokens::{
     JoinRefused, KEY_ID_DIGITS, MAX_TOKENS, SECRET_HASH_BYTES, expire_ms as token_expire_ms,
 };
-#[doc(hidden)]
 pub use access::uses;
 pub use command::{Command, DecodeError, MAX_ENTRY_BYTES};
 pub use effect::Effect;
-pub use events::batch_ids::{BATCH_ID_BIT, BATCH_ID_LEVEL};
-#[doc(hidden)]
+pub use events::batch_ids::BATCH_ID_BIT;
 pub use events::client_hashes;
 pub use events::identities::Identities;
-#[doc(hidden)]
 pub use events::identities::LinksVersion;
-#[doc(hidden)]
 pub use events::loads;
-#[doc(hidden)]
-pub use events::metrics::{LONG_WINDOW_LEVEL, has_long_window};
+pub use events::metrics::has_long_window;
 pub use events::producers::{is_node_producer, node_producer};
 pub use events::{connectors, history, telemetry};
-pub use experiments::allocation::{
-    BUCKETS, MAX_RUNS, initial_weights, move_buckets, runs_of, weights_of,
-};
+pub use experiments::allocation::{BUCKETS, MAX_RUNS, move_buckets, runs_of, weights_of};
 pub use experiments::campaigns;
-#[doc(hidden)]
 pub use experiments::decisions::MAX_PER_FLAG as MAX_DECISIONS_PER_FLAG;
 pub use experiments::enrollments::Enrollments;
-#[doc(hidden)]
-pub use experiments::optimizer::AUTOPILOT_LEVEL;
 pub use experiments::optimizer::{control_floor, min_duration_seconds};
 pub use experiments::policies::{ContextLog, LoggedUser};
-#[doc(hidden)]
 pub use experiments::results;
 pub use experiments::summaries::DueSummary;
-#[doc(hidden)]
 pub use experiments::summaries::ExperimentPeople;
 pub use experiments::view::{ArmTotals, ExperimentView, OwnerView};
-pub use feature_levels::{
-    FEATURE_LEVEL, FEATURE_LEVELS, FIRST_FEATURE_LEVEL, check_known as check_feature_level,
-};
+pub use feature_levels::{FEATURE_LEVEL, ROLLING_LEVEL, check_known as check_feature_level};
+pub use featureops_proto::initial_weights;
 pub use featureops_proto::log::Reply;
-#[doc(hidden)]
 pub use flags::earlier_splits::nest_shares;
 pub use flags::environments::{MAX_ENVIRONMENTS, MAX_IMPORT_BYTES};
-#[doc(hidden)]
 pub use flags::relays;
 pub use flags::segments::{MAX_CHANGED as MAX_SEGMENT_UNITS_CHANGED, MAX_SEGMENTS, Shards};
 pub use flags::sticky::settle as settle_sticky_splits;
 pub use flags::{History, LEAST_HISTORY, MAX_HISTORY, MAX_HISTORY_BYTES};
-#[doc(hidden)]
 pub use guards::rollouts;
-#[doc(hidden)]
 pub use guards::services;
 pub use invariant::{Invariant, Violation};
 pub use ledger::view::{LedgerUsage, PeriodView, SampleView, SeriesView};

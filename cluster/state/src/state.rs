@@ -156,6 +156,7 @@ pub struct State {
     pub(crate) members: featureops_proto::log::MembersRecord,
     /// 0: the first.
     pub(crate) feature_level: u32,
+    pub(crate) upgrade: Option<featureops_proto::log::UpgradeRecord>,
     /// Below that of the build, where it stands for an older one. In no snapshot.
     pub(crate) level_max: Option<u32>,
     /// Why the state machine stopped, if it met a level that it does not know. In no snapshot.

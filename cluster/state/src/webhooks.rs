@@ -1,10 +1,10 @@
 //! Webhooks and the events that wait for delivery.
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{Webhook, WebhookCursor, WebhookEvent};
 
 use crate::State;
+use crate::replay::levels;
 use crate::store::{Resource, Stored, WhenFull};
 
 impl Resource for Webhook {

@@ -58,11 +58,16 @@ fn in_the_name_of(from: &Cluster<Toy>, to: &Cluster<Toy>) -> Caller {
         cluster: from.cluster,
         node: from.node,
         incarnation: from.incarnation,
-        level: 2,
+        level: featureops_cluster::peer::LEVEL,
         to_node: to.node,
         to_incarnation: to.incarnation,
         ..Caller::default()
     }
+}
+
+fn signed(key: &PeerKey, mut caller: Caller) -> Caller {
+    key.sign(&mut caller);
+    caller
 }
 
 fn refused(status: Result<impl std::fmt::Debug, Status>, part: &str) {
@@ -88,17 +93,15 @@ async fn an_impersonator_without_the_key_cannot_vote_write_or_read() {
         let from = &clusters[(to + 1) % 3];
         let mut client = stranger(&net, to as u64 + 1).await;
         let bare = in_the_name_of(from, &clusters[to]);
-        let wrong = Caller {
-            proof: other.proof(&bare),
-            ..bare.clone()
-        };
+        let wrong = signed(&other, bare.clone());
 
         // A proof that was good for another node is none here.
         let good = machines[0].key.0.lock().clone().unwrap();
         let elsewhere = in_the_name_of(from, &clusters[(to + 2) % 3]);
         let replayed = Caller {
-            proof: good.proof(&elsewhere),
-            ..bare.clone()
+            to_node: bare.to_node,
+            to_incarnation: bare.to_incarnation,
+            ..signed(&good, elsewhere)
         };
 
         for (caller, part) in [
@@ -198,7 +201,7 @@ async fn an_impersonator_without_the_key_cannot_vote_write_or_read() {
         let caller = Caller {
             node,
             incarnation: health.incarnation,
-            level: 2,
+            level: featureops_cluster::peer::LEVEL,
             ..Caller::default()
         };
 
@@ -248,10 +251,7 @@ async fn an_impersonator_without_the_key_cannot_vote_write_or_read() {
     let to = &clusters[leads as usize - 1];
     let bare = in_the_name_of(&clusters[gone as usize - 1], to);
     let good = machines[0].key.0.lock().clone().unwrap();
-    let proven = Caller {
-        proof: good.proof(&bare),
-        ..bare
-    };
+    let proven = signed(&good, bare);
 
     let forward = ForwardRequest {
         entry: entry("late"),
@@ -517,7 +517,7 @@ async fn with_tokens_only_a_join_token_admits_a_node() {
     let caller = Caller {
         node: 40,
         incarnation: 4,
-        level: 2,
+        level: featureops_cluster::peer::LEVEL,
         ..Caller::default()
     };
 

@@ -5,7 +5,7 @@ use featureops_decision::analysis::arm::{Arm, Part};
 use featureops_decision::analysis::effect::{Scale, effect, effect_with};
 use featureops_decision::analysis::frequentist::{Side, welch};
 use featureops_decision::blocks::CROSSED_SHARE_MAX;
-use featureops_decision::hygiene::Finding;
+use featureops_decision::finding::Finding;
 use featureops_decision::sample_ratio::same_shares;
 use featureops_text::format::count_text as count;
 
@@ -20,7 +20,6 @@ const SEGMENT_UNITS: u64 = 20;
 /// The p-value, if it is below `threshold`, of two variants having the same distribution of a column.
 ///
 /// `counts` are the users of control and of the other variant, for each of the column's values.
-#[doc(hidden)]
 pub fn unequal_spread(counts: impl IntoIterator<Item = [u64; 2]>, threshold: f64) -> Option<f64> {
     let (mut common, rare): (Vec<[u64; 2]>, Vec<[u64; 2]>) = counts
         .into_iter()
@@ -38,7 +37,6 @@ pub fn unequal_spread(counts: impl IntoIterator<Item = [u64; 2]>, threshold: f64
 }
 
 /// What [`unequal_spread`] found. The caller adds what follows from it.
-#[doc(hidden)]
 #[must_use]
 pub fn changed_column_text([variant, control]: [&str; 2], column: &str, p_value: f64) -> String {
     format!(

@@ -1,6 +1,6 @@
 //! Guardrails whose direction nobody chose. If one of them moved, a verdict cannot tell a gain from a harm.
 
-use featureops_decision::hygiene::Finding;
+use featureops_decision::finding::Finding;
 use featureops_text::internal::result::{NEEDS_DIRECTION, direction_text};
 
 use crate::compare::Line;

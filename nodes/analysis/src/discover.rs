@@ -40,7 +40,6 @@ pub fn message_of(finding: &Finding, variant: &str, number: usize) -> SegmentFin
 }
 
 /// The mean outcome of control's users. `None` if there are none.
-#[doc(hidden)]
 #[must_use]
 pub fn control_mean(units: &Units) -> Option<f64> {
     let of_control = units
@@ -172,7 +171,6 @@ fn with_plain_effects(
 ///
 /// # Errors
 /// Inconsistent columns, or numbers outside their range.
-#[doc(hidden)]
 pub fn search_pair(
     mut units: Units,
     denominators: Option<&[f64]>,
@@ -204,7 +202,6 @@ pub fn search_pair(
 }
 
 /// Why no segment was tested, given the dimensions that were left out.
-#[doc(hidden)]
 #[must_use]
 pub fn nothing_searched(changed: &[String]) -> String {
     match changed.first() {

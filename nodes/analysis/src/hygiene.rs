@@ -1,7 +1,7 @@
 //! What an analyst would look at before any effect.
 
 use featureops_decision::blocks::CROSSED_SHARE_MAX;
-use featureops_decision::hygiene::Finding;
+use featureops_decision::finding::Finding;
 use featureops_proto::internal::words::FindingId;
 use featureops_text::format::{count_text as count, digits, part_text as part, shell_word};
 use serde_json::{Value, json};

@@ -45,7 +45,7 @@ pub struct Read {
     pub rows: u64,
     /// Rows without an arm.
     pub without_arm: u64,
-    /// Rows without a unit's name, with `--unit`.
+    /// Rows without a unit's name, with `--user-column`.
     pub without_unit: u64,
     /// Units seen in two arms, left out.
     pub in_two_arms: u64,

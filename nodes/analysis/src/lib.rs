@@ -2,9 +2,7 @@
 
 pub mod balance;
 pub mod compare;
-#[doc(hidden)]
 pub mod confirm;
-#[doc(hidden)]
 pub mod directions;
 pub mod discover;
 mod error;
@@ -17,7 +15,6 @@ mod quantiles;
 mod ratios;
 pub mod report;
 pub mod rivals;
-#[doc(hidden)]
 pub mod run;
 pub mod sample;
 pub mod stats;
@@ -29,5 +26,4 @@ pub mod words;
 pub use compare::live;
 pub use error::InputError;
 pub use options::{Method, Options};
-#[doc(hidden)]
 pub use quantiles::level_of;

@@ -6,8 +6,8 @@
 //! when the difference does.
 
 use featureops_decision::analysis::bayes::Posterior;
+use featureops_decision::analysis::fieller::Fieller;
 use featureops_decision::analysis::frequentist::Test;
-use featureops_decision::internal::Fieller;
 
 use crate::tester::{Answer, Scaled};
 

@@ -2,7 +2,7 @@
 
 use featureops_decision::analysis::effect::{Effect, Heterogeneity, heterogeneity};
 use featureops_decision::analysis::multiplicity::{Correction, correct};
-use featureops_decision::hygiene::Finding;
+use featureops_decision::finding::Finding;
 use featureops_decision::sample_ratio::{Shares, ln_p_value};
 use serde_json::{Value, json};
 
@@ -125,7 +125,6 @@ impl<'a> Report<'a> {
     /// A line's direction after the correction that the recommendation applies to it, and the corrected p-value if there
     /// is a correction. A gain in the primary metric is corrected over the variants. Secondary metrics and segments are
     /// corrected over all such tests. Guardrails are not corrected.
-    #[doc(hidden)]
     #[must_use]
     pub fn corrected(&self, line: &Line<'_>) -> (i8, Option<f64>) {
         let direction = line.direction();

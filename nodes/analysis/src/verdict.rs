@@ -1,12 +1,8 @@
 //! What to do with each arm, in sentences that carry their numbers. The first metric is the primary one; the ruling is
 //! that of live experiments.
 
-mod automatic;
-
-pub use automatic::Automatic;
 use featureops_decision::analysis::ruling::{Evidence, Guarded, Ruling, believed, explain};
-use featureops_decision::internal::ruling::{Facts, Outcome, rule};
-use featureops_decision::verdict::ArmVerdict;
+use featureops_decision::ruling::{Facts, Outcome, rule};
 use featureops_proto::internal::words::{FindingId, VerdictWord};
 use featureops_text::format::{count_text as count, digits, part_text as part, percent_text};
 use featureops_text::internal::result::NEEDS_DIRECTION;
@@ -51,16 +47,6 @@ impl Verdict {
     }
 }
 
-/// A decision and the sentences that state it.
-struct Headline {
-    decision: &'static str,
-    sentences: Vec<Sentence>,
-    /// These follow the sentences on each metric.
-    notes: Vec<Sentence>,
-    /// The sentences come from this report's test.
-    is_tested: bool,
-}
-
 /// Units that no comparison has.
 const UNITS_EVER: f64 = 1e9;
 
@@ -96,14 +82,6 @@ fn found((shown, scaled): &(Effect, &Scaled), report: &Report<'_>) -> String {
 /// A verdict for every arm but control.
 #[must_use]
 pub fn decide(report: &Report<'_>, tester: &Tester) -> Vec<Verdict> {
-    decide_with(report, tester, None)
-}
-
-pub(crate) fn decide_with(
-    report: &Report<'_>,
-    tester: &Tester,
-    automatic: Option<Automatic<'_>>,
-) -> Vec<Verdict> {
     let mut all: Vec<(&str, Vec<&Line<'_>>)> = Vec::new();
     for (arm, _) in report.arms.iter().skip(1) {
         let arm_lines = report
@@ -123,20 +101,8 @@ pub(crate) fn decide_with(
         .map(|(primary, _)| primary)
         .collect();
 
-    let automatic_verdict =
-        |index: usize| automatic.and_then(|automatic| Some((automatic, automatic.of_arm(index)?)));
-    (1..)
-        .zip(&all)
-        .map(|(index, (arm, lines))| {
-            verdict(
-                report,
-                arm,
-                lines,
-                &shipped,
-                tester,
-                automatic_verdict(index),
-            )
-        })
+    all.iter()
+        .map(|(arm, lines)| verdict(report, arm, lines, &shipped, tester))
         .collect()
 }
 
@@ -190,7 +156,6 @@ fn verdict(
     lines: &[&Line<'_>],
     shipped: &[&Line<'_>],
     tester: &Tester,
-    automatic: Option<(Automatic<'_>, &ArmVerdict)>,
 ) -> Verdict {
     let sentence = |text: String, statistics: &[&str]| Sentence {
         text,
@@ -207,28 +172,7 @@ fn verdict(
             })
         });
 
-    let tested = Headline {
-        decision,
-        sentences,
-        notes: Vec::new(),
-        is_tested: true,
-    };
-
-    let Headline {
-        decision,
-        mut sentences,
-        notes,
-        is_tested,
-    } = match automatic {
-        Some((automatic, arm_verdict)) => automatic.headline(arm_verdict, report, lines, tested),
-        None => tested,
-    };
-
-    let notes = notes.into_iter().chain(
-        automatic.and_then(|(automatic, arm_verdict)| automatic.follow_up(arm_verdict, lines)),
-    );
     let Some(primary) = lines.first() else {
-        sentences.extend(notes);
         return Verdict {
             arm: arm.to_owned(),
             decision,
@@ -239,7 +183,7 @@ fn verdict(
     let mut say = |text: String, statistics: &[&str]| sentences.push(sentence(text, statistics));
 
     // Why nothing can be told of the primary metric stands in the decision, when that is to wait.
-    let said = is_tested && decision == VerdictWord::KeepRunning && primary.absolute.is_err();
+    let said = decision == VerdictWord::KeepRunning && primary.absolute.is_err();
     let told = lines.iter().skip(usize::from(said));
     for line in told {
         let guard =
@@ -290,7 +234,6 @@ fn verdict(
         say(text, &[&difference.id()]);
     }
 
-    sentences.extend(notes);
     Verdict {
         arm: arm.to_owned(),
         decision,

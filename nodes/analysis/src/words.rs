@@ -1,8 +1,9 @@
 //! Numbers as an analyst writes them: as many digits as say something.
 
 use featureops_decision::analysis::effect::Undefined;
-use featureops_text::format::digits;
-pub use featureops_text::format::{count_text as count, part_text as part, percent_text as lift};
+use featureops_text::format::{
+    count_text as count, digits, part_text as part, percent_text as lift,
+};
 
 use super::compare::Line;
 use super::metrics::{Kind, Metric};

@@ -4,30 +4,25 @@ mod codec;
 mod unary;
 pub mod wire;
 
-/// Not a stable interface.
-#[doc(hidden)]
-pub mod internal {
-    use featureops_proto::internal::Rpc;
-    use tonic::{Request, Response, Status};
+use featureops_proto::internal::Rpc;
+use tonic::{Request, Response, Status};
 
-    /// Calls the method that takes this request.
-    ///
-    /// # Errors
-    /// The call failed.
-    pub async fn unary<R: Rpc + Default>(
-        channel: tonic::transport::Channel,
-        request: Request<R>,
-    ) -> Result<Response<R::Response>, Status> {
-        let request = request.map(|message| message.encode_to_vec());
-        let (metadata, bytes, extensions) = crate::unary::call(channel, R::METHOD, request)
-            .await?
-            .into_parts();
-        Ok(Response::from_parts(
-            metadata,
-            crate::codec::decode(&bytes)?,
-            extensions,
-        ))
-    }
+/// Calls the method that takes this request.
+///
+/// # Errors
+/// The call failed.
+pub async fn unary<R: Rpc + Default>(
+    channel: tonic::transport::Channel,
+    request: Request<R>,
+) -> Result<Response<R::Response>, Status> {
+    let request = request.map(|message| message.encode_to_vec());
+    let (metadata, bytes, extensions) =
+        unary::call(channel, R::METHOD, request).await?.into_parts();
+    Ok(Response::from_parts(
+        metadata,
+        codec::decode(&bytes)?,
+        extensions,
+    ))
 }
 
 /// Service stubs generated from `proto/`; the messages are `featureops_proto::v1`.

@@ -207,7 +207,6 @@ impl Layout {
 }
 
 /// Rejects a request that would take too much memory once decoded. Responses always pass.
-#[doc(hidden)]
 pub fn check_size(message_name: &str, bytes: &[u8]) -> Result<(), Status> {
     let Some(layout) = SCHEMA.request(message_name) else {
         return Ok(());

@@ -2,12 +2,8 @@
 
 use std::sync::Arc;
 
-use featureops_core::refusal;
-use featureops_core::refusal::Hinted as _;
-use featureops_proto::internal::levels;
+use featureops_proto::v1;
 use featureops_proto::v1::experiment::Policy;
-use featureops_proto::v1::{self};
-use tonic::Status;
 
 use crate::Automation;
 
@@ -16,16 +12,9 @@ pub async fn prepare(
     automation: &Arc<Automation>,
     environment: &str,
     experiment: &mut v1::Experiment,
-) -> Result<(), Status> {
-    if automation.replica.read(|state| state.feature_level()) < levels::BANDIT_POLICIES {
-        let message = "this policy needs feature level 4; upgrade the cluster first";
-        return experiment.bandit.as_ref().map_or(Ok(()), |_| {
-            Err(refusal::invalid("experiment.bandit", "", message).hint(refusal::UPGRADE_HINT))
-        });
-    }
-
+) {
     if !matches!(experiment.policy(), Policy::Unspecified | Policy::Thompson) {
-        return Ok(());
+        return;
     }
     let mut settings = experiment.bandit.take().unwrap_or_default();
     if settings.warm_start
@@ -50,5 +39,4 @@ pub async fn prepare(
     }
 
     experiment.bandit = Some(settings);
-    Ok(())
 }

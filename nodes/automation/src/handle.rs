@@ -60,7 +60,6 @@ impl Automation {
     }
 
     /// The time for a request that calls a model: one call, and the usual time for the rest.
-    #[doc(hidden)]
     #[must_use]
     pub fn model_deadline(&self) -> std::time::Duration {
         self.limits.request_timeout + self.llm.longest_call()

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use featureops_actors::supervisor;
 use featureops_core::store;
-use featureops_decision::internal::result::piled_text;
+use featureops_decision::result::past::piled_text;
 use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::{HistorySums, Metric};
 use featureops_state::State;

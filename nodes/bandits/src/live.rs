@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use featureops_decision::policy::engine::{Evidence, configuration, direction, users};
-use featureops_decision::policy::{contextual, search};
+use featureops_decision::inputs::{self, configuration, direction, users};
+use featureops_decision::policies::evidence::Evidence;
+use featureops_decision::policies::{contextual, search};
 use featureops_evaluation::personalized::rule_text;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::{PERSONALIZED_ARM, v1};
@@ -37,7 +38,7 @@ pub fn fit(
         (users(inputs, arm) >= VARIANT_USERS_MIN as u64).then_some(direction(inputs) * mean)
     };
     let results: Vec<Option<f64>> = means.iter().enumerate().map(result).collect();
-    let measured = (1..=state.trials.len()).filter(|arm| !search::is_retired(inputs, *arm));
+    let measured = (1..=state.trials.len()).filter(|arm| !inputs::is_retired(inputs, *arm));
     let (noise, _) = mean_and_variance(
         measured.map(|arm| variance / users(inputs, arm).max(VARIANT_USERS_MIN as u64) as f64),
     );
@@ -242,7 +243,7 @@ fn trials(evidence: &Evidence<'_>) -> Vec<v1::PolicyTrialStatus> {
     }
     let (means, _) = search::adjusted_means(inputs).unwrap_or_default();
     let running = search::running_trials(evidence);
-    let finished = search::is_finished(settings, state);
+    let finished = inputs::is_finished(settings, state);
     let arms = inputs
         .arms
         .iter()

@@ -5,7 +5,7 @@ use featureops_evaluation::personalized::{Choice, best_bound, encode};
 use featureops_proto::v1::{ContextModel, ContextTest};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::linear::{OPTIMISM, Ridge};
 use crate::{Example, tree};
@@ -83,7 +83,7 @@ impl Game<'_> {
         let mut next_fit = 100;
         for row in self.shuffled(&mut rng) {
             let choice = Choice::of(&model, &|at| row.values.get(at));
-            let action = choice.pick(self.classes, rng.gen_range(0..BUCKETS), BUCKETS);
+            let action = choice.pick(self.classes, rng.random_range(0..BUCKETS), BUCKETS);
             played.push(Example {
                 action,
                 reward: f64::from(action == row.action),

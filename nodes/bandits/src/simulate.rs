@@ -1,10 +1,9 @@
 //! Measures a policy's regret on arms with known conversion rates, using the owner's decision code.
 
 use featureops_decision::chance::Chance;
-use featureops_decision::internal::RULES_VERSION;
-use featureops_decision::policy::engine::Evidence;
-use featureops_decision::policy::thompson::bounds_of;
-use featureops_decision::verdict::assess;
+use featureops_decision::policies::evidence::Evidence;
+use featureops_decision::result::assess;
+use featureops_decision::weights::bounds_of;
 use featureops_evaluation::BUCKETS;
 use featureops_proto::v1;
 
@@ -199,7 +198,6 @@ impl Scenario {
             // Users follow the weights by construction, so the sample ratio test gets no counts.
             sample_ratio: Some(v1::SampleRatio::default()),
             optimizer: Some(v1::OptimizerInputs {
-                rules_version: RULES_VERSION,
                 bandit: self.settings.clone(),
                 policy_state: Some(v1::PolicyState::default()),
                 // These users convert at once, so they need no follow-up.

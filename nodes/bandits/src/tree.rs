@@ -4,8 +4,8 @@
 //! Bonferroni correction. Splits that end in the same variant on both sides are removed, so the rules stay short.
 
 use featureops_decision::best::{Posterior, probability_best};
-use featureops_decision::policy::weights::{Bounds, WHOLE};
 use featureops_decision::special::ln_chi_square_tail;
+use featureops_decision::weights::{Bounds, WHOLE};
 use featureops_evaluation::personalized::passes;
 use featureops_proto::v1::{ContextRule, ContextTest};
 

@@ -1,7 +1,7 @@
 //! `ask`: answer a question, or plan a change and apply it after confirmation.
 
 use clap::Args;
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{self};
 use featureops_terminal::consequences::{agrees, has_person};
@@ -26,7 +26,7 @@ pub struct AskArgs {
     #[arg(long, conflicts_with = "words")]
     chat: bool,
     /// Show the plan without applying it.
-    #[arg(long, alias = "dry-run", conflicts_with = "yes")]
+    #[arg(long, conflicts_with = "yes")]
     plan_only: bool,
     /// Apply the plan without confirmation.
     #[arg(long, short)]

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use featureops_api::rpc::administration_service_client::AdministrationServiceClient;
-use featureops_proto::internal::audit::{AuditAction, has_action_and_environment};
+use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::{timestamp, v1};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
@@ -197,14 +197,7 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
         "no record matches"
     };
 
-    let all = read_pages(session, args.limit, 500, filters.clone()).await?;
-    let mut records = all.records.iter();
-    if !records.all(|record| has_action_and_environment(record, &filters)) {
-        return Err(Failure::refused(
-            "this node is too old to filter by --action or --in; upgrade it, or leave them out",
-        ));
-    }
-
+    let all = read_pages(session, args.limit, 500, filters).await?;
     if args.csv {
         if !all.next_page_token.is_empty() {
             session::progress(&format!(

@@ -17,35 +17,35 @@ use featureops_text::span::{moment_text, parse_moment, parse_span};
 /// Who may act without a person.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Level {
-    /// Or `off`: make no automatic decisions.
-    #[value(name = "A0", alias = "off")]
-    A0,
-    /// Or `observe`: record decisions without applying them.
-    #[value(name = "A1", alias = "observe")]
-    A1,
-    /// Or `recommend`: propose decisions for human approval.
-    #[value(name = "A2", alias = "recommend")]
-    A2,
-    /// Or `guarded`: apply only decisions that reduce exposure.
-    #[value(name = "A3", alias = "guarded")]
-    A3,
-    /// Or `bounded`: also reallocate traffic and advance ramps, within the cap.
-    #[value(name = "A4", alias = "bounded")]
-    A4,
-    /// Or `autopilot`: also promote a winner after a confirmation phase.
-    #[value(name = "A5", alias = "autopilot")]
-    A5,
+    /// Or `A0`: make no automatic decisions.
+    #[value(alias = "A0")]
+    Off,
+    /// Or `A1`: record decisions without applying them.
+    #[value(alias = "A1")]
+    Observe,
+    /// Or `A2`: propose decisions for human approval.
+    #[value(alias = "A2")]
+    Recommend,
+    /// Or `A3`: apply only decisions that reduce exposure.
+    #[value(alias = "A3")]
+    Guarded,
+    /// Or `A4`: also reallocate traffic and advance ramps, within the cap.
+    #[value(alias = "A4")]
+    Bounded,
+    /// Or `A5`: also promote a winner after a confirmation phase.
+    #[value(alias = "A5")]
+    Autopilot,
 }
 
 impl Level {
     pub const fn message(self) -> v1::AutonomyLevel {
         match self {
-            Self::A0 => v1::AutonomyLevel::A0Off,
-            Self::A1 => v1::AutonomyLevel::A1Observe,
-            Self::A2 => v1::AutonomyLevel::A2Recommend,
-            Self::A3 => v1::AutonomyLevel::A3Guarded,
-            Self::A4 => v1::AutonomyLevel::A4Bounded,
-            Self::A5 => v1::AutonomyLevel::A5Autopilot,
+            Self::Off => v1::AutonomyLevel::A0Off,
+            Self::Observe => v1::AutonomyLevel::A1Observe,
+            Self::Recommend => v1::AutonomyLevel::A2Recommend,
+            Self::Guarded => v1::AutonomyLevel::A3Guarded,
+            Self::Bounded => v1::AutonomyLevel::A4Bounded,
+            Self::Autopilot => v1::AutonomyLevel::A5Autopilot,
         }
     }
 }
@@ -79,7 +79,7 @@ pub enum AutonomyCommand {
 
 #[derive(Debug, Args)]
 pub struct LevelArgs {
-    /// Level for actions that give a variant more traffic: A0 off, A1 observe, A2 recommend, A3 guarded, A4 bounded, A5 autopilot.
+    /// Level for actions that give a variant more traffic. The levels' codes, A0 to A5, work too.
     #[arg(long, value_enum, ignore_case = true)]
     growth: Option<Level>,
     /// Level for actions that only reduce exposure, such as a rollback.
@@ -306,7 +306,7 @@ fn action_limit(text: &str) -> Result<(String, Level), Failure> {
             Ok((action, level))
         }
         _ => Err(Failure::usage(format!(
-            "--action '{text}' is not ACTION=LEVEL, with reallocate, trip or promote and A0 to A5"
+            "--action '{text}' is not ACTION=LEVEL, with reallocate, trip or promote, and a level such as guarded"
         ))),
     }
 }
@@ -410,7 +410,7 @@ mod tests {
             protection: v1::AutonomyLevel::A3Guarded.into(),
         };
         let levels = LevelArgs {
-            growth: Some(Level::A4),
+            growth: Some(Level::Bounded),
             protection: None,
         }
         .over(Some(now));
@@ -424,7 +424,7 @@ mod tests {
     fn action_limits_name_known_actions() {
         assert_eq!(
             action_limit("reallocate=a3").unwrap(),
-            ("reallocate".to_owned(), Level::A3)
+            ("reallocate".to_owned(), Level::Guarded)
         );
         for text in ["reallocate", "delete=A1", "trip=A9"] {
             assert!(action_limit(text).is_err(), "{text}");

@@ -5,15 +5,16 @@ mod returning;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_api::rpc::backup_service_client::BackupServiceClient;
+use featureops_api::unary;
 use featureops_cluster::Environment;
 use featureops_connectors::warehouse::space::Space;
+use featureops_proto::internal::byte_order_mark;
 use featureops_proto::v1::backup_frame::Frame;
 use featureops_proto::v1::{self, BackupFrame, BackupHead, BackupManifest, BackupManifests};
 use featureops_server::backup::encryption::Passphrase;
-use featureops_server::backup::file::{Draft, begins_as_backup, check_with, peek_with};
-use featureops_server::backup::restore::{Options, Order, restore_as};
+use featureops_server::backup::file::{Draft, begins_as_backup, check, peek};
+use featureops_server::backup::restore::{Options, Order, restore};
 use featureops_server::backup::{Sum, hex};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
@@ -55,9 +56,7 @@ impl PassphraseArgs {
             (None, None) => return Ok(None),
         };
 
-        let text = text
-            .trim_start_matches('\u{feff}')
-            .trim_end_matches(['\r', '\n']);
+        let text = byte_order_mark::strip(&text).trim_end_matches(['\r', '\n']);
         let empty = || {
             Failure::usage(
                 "the passphrase is empty: check --passphrase-file and FEATUREOPS_BACKUP_PASSPHRASE",
@@ -179,7 +178,7 @@ pub async fn run(session: &Session, command: BackupCommand) -> Result<(), Failur
             }
         }
         BackupCommand::Verify { file, passphrase } => {
-            let manifest = check_with(&file, passphrase.read()?.as_ref(), &mut |_| Ok(()))
+            let manifest = check(&file, passphrase.read()?.as_ref(), &mut |_| Ok(()))
                 .map_err(Failure::refused)?;
             session.show(&manifest, |page| {
                 page.line(Tone::Good, format!("{} is intact", manifest.file));
@@ -226,12 +225,6 @@ async fn create(
     let Some(Frame::Head(head)) = first.frame.clone() else {
         return Err(ended());
     };
-    if asked.with_history && !head.has_history {
-        return Err(Failure::refused(format!(
-            "the node (release {}) cannot back up the history's files: upgrade it, or omit --with-history",
-            head.release
-        )));
-    }
 
     let suffix = if passphrase.is_some() { ".age" } else { "" };
     let path = if to.is_dir() {
@@ -243,7 +236,7 @@ async fn create(
     let written = |error: std::io::Error| {
         Failure::refused(format!("'{}' cannot be written: {error}", path.display()))
     };
-    let mut draft = Draft::begin_with(&path, passphrase).map_err(written)?;
+    let mut draft = Draft::begin(&path, passphrase).map_err(written)?;
     let mut sum = Sum::default();
     let mut frame: BackupFrame = first;
     loop {
@@ -469,9 +462,9 @@ fn list(
 
         let file = path.display().to_string();
         let read = if verify {
-            check_with(&path, passphrase, &mut |_| Ok(()))
+            check(&path, passphrase, &mut |_| Ok(()))
         } else {
-            peek_with(&path, passphrase)
+            peek(&path, passphrase)
         };
 
         backups.push(read.unwrap_or_else(|fault| BackupManifest {
@@ -567,7 +560,7 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
 
     let mut signals = Signals::install()?;
     let (restored, brought_back) = tokio::select! {
-        restored = restore_as(&environment, order, passphrase.as_ref(), options) => restored.map_err(Failure::refused)?,
+        restored = restore(&environment, order, passphrase.as_ref(), options) => restored.map_err(Failure::refused)?,
         () = signals.next() => {
             return Err(Failure::refused(format!("interrupted: '{}' may be half restored; run it again", data.display())));
         }

@@ -1,8 +1,8 @@
 //! `change submit|list|show|approve|reject|cancel|refresh|comment|policy`.
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
+use featureops_api::unary;
 use featureops_proto::internal::names;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;

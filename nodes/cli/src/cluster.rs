@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_proto::internal::Rpc;
 use featureops_proto::v1::{self, Cluster, member};
 use featureops_terminal::failure::{Exit, Failure};

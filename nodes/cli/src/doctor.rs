@@ -283,8 +283,6 @@ fn list_checks(page: &mut Page, health: &NodeHealth, rows: &[Row<'_>], shows_all
         cells
     };
 
-    // An older node marks no notices, so none of its checks may be left out.
-    let shows_all = shows_all || !health.marks_notices;
     let shown = rows
         .iter()
         .filter(|row| shows_all || !row.check.ok || row.check.notice);

@@ -166,11 +166,7 @@ async fn confirm_deletion(
         ..request.clone()
     };
 
-    let usage = match session
-        .client
-        .read(rehearsal, featureops_api::internal::unary)
-        .await
-    {
+    let usage = match session.client.read(rehearsal, featureops_api::unary).await {
         Err(failure) if if_unused || failure.exit == failure::Exit::Unavailable => {
             return Err(failure);
         }

@@ -24,7 +24,7 @@ pub enum EventCommand {
         /// Only events with this name.
         name: Option<String>,
         /// Keep printing new events until interrupted.
-        #[arg(long, short, visible_alias = "watch")]
+        #[arg(long, short)]
         follow: bool,
     },
     /// Load past events, such as a warehouse's orders, from a data file. Overlapping loads count once.

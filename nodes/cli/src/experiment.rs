@@ -22,10 +22,9 @@ pub mod summary;
 
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::Experiments;
-use featureops_proto::internal::levels;
+use featureops_proto::internal::rules_versions;
 use featureops_proto::v1;
-use featureops_terminal::calls;
-pub use featureops_terminal::calls::{experiment as fetch, start_experiment as start};
+use featureops_terminal::calls::{self, experiment as fetch, start_experiment as start};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, progress, verb};
@@ -69,7 +68,7 @@ pub enum ExperimentCommand {
     /// Start or resume an experiment.
     Start {
         key: String,
-        /// What the experiment may do by itself to increase traffic: from A0 (nothing) to A5 (autopilot). A2 only recommends [default: unchanged, initially A2].
+        /// What the experiment may do by itself to increase traffic [default: unchanged, initially recommend].
         #[arg(long, value_enum, ignore_case = true)]
         autonomy: Option<Level>,
         #[command(flatten)]
@@ -98,7 +97,7 @@ pub enum ExperimentCommand {
     Stop {
         key: String,
         /// The variant that becomes the flag's default. For a contextual bandit, `personalized` adds its rules to the flag.
-        #[arg(long = "ship", visible_alias = "serve", value_name = "VARIANT")]
+        #[arg(long = "ship", value_name = "VARIANT")]
         serve: Option<String>,
         #[command(flatten)]
         texts: conclusion::Texts,
@@ -235,12 +234,11 @@ pub async fn run(session: &Session, command: ExperimentCommand) -> Result<(), Fa
                 ..Default::default()
             };
 
-            let level = session.read(v1::GetCallerRequest {}).await?.feature_level;
             let paused = writer.change(request).await?;
             session.show(&paused, |page| {
                 let verb = verb(change.write.dry_run, "paused", "would pause");
                 page.line(Tone::Good, written_line(&paused, verb));
-                page.line(Tone::Plain, pause::who_is_served(&paused, level, str::to_owned));
+                page.line(Tone::Plain, pause::who_is_served(&paused, str::to_owned));
                 page.line(
                     Tone::Plain,
                     format!(
@@ -393,7 +391,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         ),
         (
             "min duration",
-            if experiment.rules_version == levels::FIRST_RULES {
+            if experiment.rules_version == rules_versions::FIRST {
                 String::new()
             } else {
                 span_text(featureops_state::min_duration_seconds(experiment))
@@ -460,7 +458,7 @@ fn describe(page: &mut Page, experiment: &v1::Experiment) {
         };
 
         let units =
-            if guardrail.minimum_units == 0 && experiment.rules_version == levels::FIRST_RULES {
+            if guardrail.minimum_units == 0 && experiment.rules_version == rules_versions::FIRST {
                 1_000
             } else {
                 guardrail.minimum_units

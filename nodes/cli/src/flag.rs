@@ -18,7 +18,7 @@ use clap::{Args, Subcommand};
 pub use definition::{Fields, metadata, named, read_flag};
 use featureops_proto::Collection::Flags;
 use featureops_proto::v1;
-pub use featureops_terminal::calls::flag as fetch;
+use featureops_terminal::calls::flag as fetch;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render::split_pair;
@@ -255,8 +255,7 @@ async fn list(session: &Session, args: filters::ListArgs) -> Result<(), Failure>
     let has_teams = all.flags.iter().any(|flag| !flag.team.is_empty());
     let counts = usage::by_key(session).await;
 
-    // A node of an earlier release has no statuses.
-    let statuses = crate::status::rows(session).await.unwrap_or_default();
+    let statuses = crate::status::rows(session).await?;
     let mut environments: Vec<&String> = statuses
         .values()
         .flat_map(|row| row.statuses.keys())
@@ -388,7 +387,7 @@ pub fn describe(page: &mut Page, flag: &v1::Flag) {
             Tone::Plain,
             format!(
                 "resume with: {}",
-                featureops_guard::wording::command_about(
+                featureops_guard::report::plain_readings::command_about(
                     &flag.name,
                     &format!("resume {} --reason ...", key_of(&flag.name))
                 )
@@ -732,8 +731,7 @@ async fn history(session: &Session, key: &str, limit: usize) -> Result<(), Failu
         ..Default::default()
     };
 
-    // A node of an earlier release has no change requests.
-    let requests = session.read(request).await.unwrap_or_default();
+    let requests = session.read(request).await?;
 
     session.show(&all, |page| {
         page.list(&all.versions, "no versions", |version| {

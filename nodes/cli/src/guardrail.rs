@@ -6,7 +6,6 @@ pub(crate) mod settings;
 mod show;
 
 use clap::{Args, Subcommand};
-use featureops_guard::text;
 use featureops_proto::internal::names;
 use featureops_proto::{Collection, v1};
 use featureops_terminal::failure::{Failure, present};
@@ -29,10 +28,7 @@ pub enum GuardrailCommand {
     /// Add guardrails to a flag, or change them. Without --metric, list the series that carry the flag and propose some.
     Set(SetArgs),
     /// Show a flag's guardrails and their current values.
-    #[command(
-        alias = "show",
-        after_help = "Example:\n  featureops guardrail get checkout"
-    )]
+    #[command(after_help = "Example:\n  featureops guardrail get checkout")]
     Get {
         /// The flag's key.
         flag: String,
@@ -232,7 +228,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
                 .iter()
                 .chain(&status.experiment_rules)
                 .chain(&status.rollout_rules)
-                .map(text::rule)
+                .map(featureops_guard::report::names::rule)
                 .collect();
 
             [

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::v1;
 use featureops_terminal::failure;
@@ -169,12 +169,10 @@ async fn set(session: &Session, args: SetArgs) -> Result<v1::History, Failure> {
     keep.sort();
     keep.dedup();
 
-    // A cluster that checks its store also moves its files.
     let moves = args
         .url
         .as_ref()
         .is_some_and(|url| *url != old.url && (!url.is_empty() || !args.off))
-        && current.check_time.is_some()
         && !args.write.dry_run;
 
     let settings = v1::HistorySettings {

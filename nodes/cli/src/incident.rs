@@ -1,7 +1,8 @@
 //! `incident list|show|resolve|event`: what went wrong, and why.
 
 use clap::Subcommand;
-use featureops_guard::{suspects, text, wording};
+use featureops_guard::report::{incident_summary, plain_readings as wording};
+use featureops_guard::suspects;
 use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
@@ -25,7 +26,7 @@ pub enum IncidentCommand {
         open: bool,
     },
     /// Show an incident's cause, segment, logs and next actions.
-    #[command(alias = "get", after_help = "Example:\n  featureops incident show 1")]
+    #[command(after_help = "Example:\n  featureops incident show 1")]
     Show {
         /// The incident's number.
         number: String,
@@ -38,7 +39,7 @@ pub enum IncidentCommand {
         /// The incident's number.
         number: String,
         /// What fixed it. Similar incidents will show this.
-        #[arg(long, alias = "note", value_name = "TEXT")]
+        #[arg(long, value_name = "TEXT")]
         resolution: String,
         #[command(flatten)]
         write: WriteArgs,
@@ -196,9 +197,9 @@ fn describe(page: &mut Page, incident: &v1::Incident) {
     section(page, "Segments", &incident.segments, |segment| {
         format!(
             "{}: total {}, expected {}",
-            text::segment(segment),
-            text::digits(segment.actual, 3),
-            text::digits(segment.expected, 3)
+            incident_summary::segment(segment),
+            featureops_guard::report::names::digits(segment.actual, 3),
+            featureops_guard::report::names::digits(segment.expected, 3)
         )
     });
 

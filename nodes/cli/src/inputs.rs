@@ -60,7 +60,6 @@ const SCOPES: [(Scope, &[&str]); 4] = [
             "rca",
             "localize",
             "bandit",
-            "bench",
             "completions",
             "reference",
             "guardrail replay",
@@ -110,58 +109,10 @@ enum Unread {
     With(&'static str),
     /// Always, for this reason. The command shares its options with others.
     Because(&'static str),
-    /// Unless `bench` runs one of these benchmarks.
-    WithoutBenchmark(&'static [&'static str]),
 }
-
-/// Stands for the benchmarks that run when none is named.
-const USUAL_BENCHMARKS: &str = "the usual set";
 
 /// Commands, their options, and when these have no effect.
 const UNREAD: &[(&[&str], &[&str], Unread)] = &[
-    (
-        &["bench"],
-        &["--runs", "--golden"],
-        Unread::WithoutBenchmark(&["peeking"]),
-    ),
-    (
-        &["bench"],
-        &["--etcd"],
-        Unread::WithoutBenchmark(&["replicated"]),
-    ),
-    (
-        &["bench"],
-        &["--corpus"],
-        Unread::WithoutBenchmark(&["ask", USUAL_BENCHMARKS]),
-    ),
-    (
-        &["bench"],
-        &["--python"],
-        Unread::WithoutBenchmark(&["contextual", "parquet", "analyze", USUAL_BENCHMARKS]),
-    ),
-    (
-        &["bench"],
-        &["--seconds", "--data"],
-        Unread::WithoutBenchmark(&[
-            "evaluate",
-            "sticky",
-            "contextual",
-            "experiments",
-            "flagd",
-            "learning",
-            "facts",
-            "lag",
-            "scale",
-            "memory",
-            "console",
-            "failover",
-            "replicated",
-            "owners",
-            "parquet",
-            "analyze",
-            USUAL_BENCHMARKS,
-        ]),
-    ),
     (
         &["environment get", "environment set", "environment delete"],
         &["--environment"],
@@ -348,21 +299,11 @@ impl Given {
                     format!("without {}", others.join(" or "))
                 }
                 Unread::Because(reason) => format!("here, because {reason}"),
-                Unread::WithoutBenchmark(readers) if !self.runs_any(readers) => {
-                    "on these benchmarks".to_owned()
-                }
-                Unread::With(_) | Unread::Without(_) | Unread::WithoutBenchmark(_) => continue,
+                Unread::With(_) | Unread::Without(_) => continue,
             };
             for option in options.iter().filter(|option| self.has(option)) {
                 progress(&format!("warning: {option} has no effect {condition}"));
             }
-        }
-    }
-
-    fn runs_any(&self, benchmarks: &[&str]) -> bool {
-        match self.typed.get("MEASUREMENTS") {
-            Some(named) => named.iter().any(|name| benchmarks.contains(&name.as_str())),
-            None => benchmarks.contains(&USUAL_BENCHMARKS),
         }
     }
 
@@ -438,9 +379,6 @@ impl Given {
     }
 }
 
-/// A node lists at most this many environments for its caller.
-const MAX_ENVIRONMENTS: usize = 100;
-
 /// An environment that does not exist has empty lists, which would read as "nothing found".
 async fn warn_of_unknown_environment(session: &Session) {
     let id = &session.settings.environment;
@@ -452,7 +390,7 @@ async fn warn_of_unknown_environment(session: &Session) {
     };
 
     let known = caller.environments;
-    if !known.contains(id) && known.len() < MAX_ENVIRONMENTS {
+    if !known.contains(id) {
         let near = nearest(id, known.iter().map(String::as_str));
         let warnings = session.client.warnings();
         warnings.print(&unknown_environment(id, near));

@@ -77,13 +77,15 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+pub use console::{load as load_console, mount as mount_console};
+pub use embedded::CommandLine;
 use featureops_proto::internal::PRODUCTION;
-pub use featureops_terminal::failure;
+use featureops_terminal::failure;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::session::Session;
 use featureops_terminal::settings::{GlobalArgs, Settings};
 use featureops_terminal::{secrets, settings, surroundings};
-use featureops_tools::{bandit, bench, counts, detection, facts, replay, uplift};
+use featureops_tools::{bandit, counts, detection, facts, replay, uplift};
 
 /// Feature flags and experiments that optimize themselves, within limits you set.
 #[derive(Debug, Parser)]
@@ -263,8 +265,6 @@ enum Command {
     Bandit(bandit::BanditCommand),
     /// Check the health of every node and suggest fixes.
     Doctor(doctor::DoctorArgs),
-    /// Run benchmarks on this machine.
-    Bench(bench::BenchArgs),
     /// Print a completion script for a shell.
     Completions(completions::CompletionsArgs),
     /// Print the command reference, or write man pages.
@@ -289,30 +289,13 @@ fn with_exit_codes(command: clap::Command, depth: usize) -> clap::Command {
     command.mut_subcommands(|sub| with_exit_codes(sub, depth + 1))
 }
 
-/// Not a stable interface.
-#[doc(hidden)]
-pub mod internal {
-    pub use featureops_terminal::surroundings::Surroundings;
+/// Runs the command line and says how it ended. Call it once, from `main`. `--version` names the commit.
+pub fn run(commit: &str) -> ExitCode {
+    let version = env!("CARGO_PKG_VERSION");
+    let level = featureops_state::FEATURE_LEVEL;
+    let text: &'static str = format!("{version} (commit {commit}, feature level {level})").leak();
+    let mut command = command().long_version(text);
 
-    pub use crate::console::{load as load_console, mount as mount_console};
-    pub use crate::embedded::CommandLine;
-
-    /// As [`crate::run`], and `--version` also names this commit and the feature level.
-    pub fn run_built_from(commit: &str) -> std::process::ExitCode {
-        let version = env!("CARGO_PKG_VERSION");
-        let level = featureops_state::FEATURE_LEVEL;
-        let text: &'static str =
-            format!("{version} (commit {commit}, feature level {level})").leak();
-        crate::execute(crate::command().long_version(text))
-    }
-}
-
-/// Runs the command line and says how it ended. Call it once, from `main`.
-pub fn run() -> ExitCode {
-    execute(command())
-}
-
-fn execute(mut command: clap::Command) -> ExitCode {
     let words: Vec<OsString> = std::env::args_os().collect();
     let exit = match parse(&mut command, &words) {
         Ok(cli) => report(dispatch_on_new_runtime(cli), &words),
@@ -323,7 +306,7 @@ fn execute(mut command: clap::Command) -> ExitCode {
 
 /// A console form calls the API on its own stack, and unoptimized handlers have large frames. Together they need about
 /// the default of 2 MiB. Only the pages that a thread uses take memory.
-const THREAD_STACK_BYTES: usize = 8 << 20;
+pub const THREAD_STACK_BYTES: usize = 8 << 20;
 
 fn dispatch_on_new_runtime(cli: Cli) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
@@ -429,6 +412,13 @@ async fn record(session: &Session, words: &[String]) -> Result<(), Failure> {
     }
 }
 
+/// A node's own variables and keys may stand beside those of the command line, so the settings are read with their names.
+fn resolve_settings(args: &GlobalArgs) -> Result<Settings, Failure> {
+    let node_keys = featureops_server::config::KEYS.iter();
+    let node_settings: Vec<&str> = node_keys.map(|key| key.name).collect();
+    Settings::resolve(args, &node_settings)
+}
+
 async fn dispatch(
     Cli {
         global,
@@ -449,7 +439,7 @@ async fn dispatch(
     // Only the commands that talk to a node read the settings.
     let opened = OnceCell::new();
     let session = || {
-        let settings = Settings::resolve(&GlobalArgs {
+        let settings = resolve_settings(&GlobalArgs {
             default_timeout,
             ..global.clone()
         })?;
@@ -477,7 +467,6 @@ async fn run_command(
         Command::Completions(args) => completions::run(&args, command()),
         Command::Reference(args) => reference::run(&args, command()),
         Command::Demo(args) => demo::run(args).await,
-        Command::Bench(args) => bench::run(global.output, args).await,
         Command::Serve(args) => serve::run(global.config.as_deref(), *args).await,
         Command::Relay(args) => Box::pin(relay::run(global, *args)).await,
         Command::Analyze(args) => counts::run(global.output, &args),
@@ -583,6 +572,17 @@ mod tests {
         assert_eq!(
             parse("featureops autonomy limit --growth autopilot --new-arm-budget 12.5%"),
             parse("featureops autonomy limit --growth A5 --new-arm-budget 1250")
+        );
+    }
+
+    #[test]
+    fn analyze_takes_both_names_of_the_user_column() {
+        let parse = |line: &str| format!("{:?}", Cli::try_parse_from(line.split(' ')).unwrap());
+        assert_eq!(
+            parse(
+                "featureops analyze paid.csv --arm arm --control 0 --metric paid --user-column id"
+            ),
+            parse("featureops analyze paid.csv --arm arm --control 0 --metric paid --unit id")
         );
     }
 

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand, ValueEnum};
 use featureops_proto::Collection::Metrics;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Aggregation;
-pub use featureops_terminal::calls::metric as fetch;
+use featureops_terminal::calls::metric as fetch;
 use featureops_terminal::failure::{Exit, Failure, present};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, verb};

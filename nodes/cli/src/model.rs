@@ -10,7 +10,7 @@ use featureops_proto::v1::{self};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, rehearsed};
-use featureops_text::format::{count_text, key_of, word_of};
+use featureops_text::format::{Decimals::Fixed, count_text, key_of, percent, word_of};
 use featureops_text::span::moment_text;
 use tokio::time::Instant;
 
@@ -277,13 +277,9 @@ fn describe(page: &mut Page, model: &v1::Model) {
     page.list(features.into_iter().take(8), "none", |(name, share)| {
         [
             ("FEATURE", Cell::new(name)),
-            ("SHARE", Cell::number(percent(*share))),
+            ("SHARE", Cell::number(percent(*share, Fixed(1)))),
         ]
     });
-}
-
-pub fn percent(share: f64) -> String {
-    format!("{:.1}%", share * 100.0)
 }
 
 pub fn factors(page: &mut Page, factors: &[v1::ModelFactor]) {

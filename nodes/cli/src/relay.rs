@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use clap::Args;
 use featureops_cluster::Environment;
-use featureops_server::config::{KEYS, NodeConfig, variable_of};
+use featureops_server::config::{KEYS, NodeConfig};
 use featureops_server::observe::telemetry;
 use featureops_server::relay::{RelayOptions, RunningRelay};
 use featureops_serving::relay::Upstream;
@@ -13,7 +13,8 @@ use featureops_terminal::client::Client;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::secrets::Token;
 use featureops_terminal::session::{print, progress};
-use featureops_terminal::settings::{GlobalArgs, Settings};
+use featureops_terminal::settings::GlobalArgs;
+use featureops_text::variables::variable_of;
 
 use super::files::room_for_connections;
 use super::serve::follow_hangups;
@@ -107,7 +108,7 @@ fn upstream(global: &GlobalArgs, urls: &[String]) -> Result<Upstream, Failure> {
         Some(urls.join(","))
     };
 
-    let settings = Settings::resolve(&GlobalArgs {
+    let settings = crate::resolve_settings(&GlobalArgs {
         server,
         ..global.clone()
     })?;
@@ -123,7 +124,7 @@ fn upstream(global: &GlobalArgs, urls: &[String]) -> Result<Upstream, Failure> {
     let upstream = Upstream::new(Client::new(&settings)?.channels()?, bearer.clone());
     Ok(match bearer {
         Some(_) => {
-            upstream.reloading(move || Settings::resolve(&global).ok()?.token?.bearer().ok())
+            upstream.reloading(move || crate::resolve_settings(&global).ok()?.token?.bearer().ok())
         }
         None => upstream,
     })

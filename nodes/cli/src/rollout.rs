@@ -6,8 +6,8 @@ mod wait;
 
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, Subcommand};
-use featureops_api::internal::unary;
-use featureops_guard::wording::command_line;
+use featureops_api::unary;
+use featureops_guard::report::plain_readings::command_line;
 use featureops_proto::Collection;
 use featureops_proto::internal::stages::effective_stages;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -54,15 +54,11 @@ pub enum RolloutCommand {
     /// Serve a variant to a growing share of users. It completes, or is rolled back, by itself.
     Start(StartArgs),
     /// Show a rollout's stage, its evidence and what it waits for.
-    #[command(
-        alias = "show",
-        alias = "get",
-        after_help = "Example:
+    #[command(after_help = "Example:
   featureops rollout status checkout --wait --wait-at-most 6h
 
 With --wait, the exit code is 0 if it has completed, 4 if it was rejected, rolled back or cancelled, and 7 if it waits for a
-person or an approval, is overdue, or is still running at the time limit."
-    )]
+person or an approval, is overdue, or is still running at the time limit.")]
     Status(StatusArgs),
     /// List the rollouts that have not ended, or past ones with their outcomes.
     List(ListArgs),
@@ -280,14 +276,12 @@ async fn fetch_release(session: &Session, args: &StatusArgs) -> Result<Rollout, 
         release,
     };
     match (present(session.read(request).await)?, &args.release) {
-        // An older server ignores the name.
-        (Some(rollout), Some(release)) if rollout.release == *release => Ok(rollout),
-        (_, Some(release)) => Err(Failure::new(
+        (Some(rollout), _) => Ok(rollout),
+        (None, Some(release)) => Err(Failure::new(
             Exit::NotFound,
             format!("{} has no release named {release}", args.flag),
         )
         .note("it was never started, or a later rollout has replaced it")),
-        (Some(rollout), None) => Ok(rollout),
         (None, None) => fetch(session, &args.flag).await,
     }
 }

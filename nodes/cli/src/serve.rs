@@ -16,9 +16,7 @@ use clap::Args;
 use featureops_cluster::Environment;
 use featureops_cluster::environment::Clock;
 use featureops_core::access::secret::PREFIX;
-use featureops_server::config::{
-    ENVIRONMENT_PREFIX, FILE_BYTES_MAX, KEYS, NodeConfig, variable_of,
-};
+use featureops_server::config::{FILE_BYTES_MAX, KEYS, NodeConfig};
 use featureops_server::node::Node;
 use featureops_server::observe::telemetry;
 use featureops_server::preflight;
@@ -28,6 +26,7 @@ use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::render::split_pair;
 use featureops_terminal::session::{print, progress};
 use featureops_terminal::settings::{VARIABLES, read_bounded};
+use featureops_text::variables::{ENVIRONMENT_PREFIX, variable_of};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::files::room_for_connections;

@@ -68,6 +68,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::Rollout => ("waits", "rollout status"),
         item::Kind::Experiment => ("waits", "experiment status"),
         item::Kind::WaitingEdit => ("waits", "flag get"),
+        item::Kind::LostGuardrails => ("unguarded", "flag get"),
         item::Kind::Removal => ("finished", "stale explain"),
         item::Kind::Change => ("needs approval", "change show"),
         item::Kind::Proposal => ("needs approval", "decision show"),

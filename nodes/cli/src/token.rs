@@ -271,8 +271,7 @@ pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure
         TokenCommand::Get { name_or_secret } => {
             let id = resolve(session, name_or_secret).await?;
             let request = v1::GetTokenRequest { name: name_of(&id) };
-            let mut token = session.read(request).await?;
-            last_use::add_other_nodes(session, std::slice::from_mut(&mut token)).await;
+            let token = session.read(request).await?;
             session.show(&token, |page| {
                 describe(page, &token, true);
                 last_use::describe(page, &token);
@@ -434,8 +433,7 @@ async fn all_tokens(session: &Session) -> Result<v1::ListTokensResponse, Failure
 }
 
 async fn list(session: &Session) -> Result<(), Failure> {
-    let mut all = all_tokens(session).await?;
-    last_use::add_other_nodes(session, &mut all.tokens).await;
+    let all = all_tokens(session).await?;
     session.show(&all, |page| {
         let none = "no tokens; create the first with: featureops token create NAME --role admin";
         page.list(&all.tokens, none, |token| {

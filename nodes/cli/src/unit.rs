@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Options, Table};
 use featureops_proto::internal::names;

@@ -2,6 +2,7 @@
 
 use clap::Subcommand;
 use featureops_proto::v1;
+use featureops_proto::v1::upgrade_effect::Kind;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs};
@@ -9,15 +10,14 @@ use featureops_text::format::word_of;
 
 #[derive(Debug, Subcommand)]
 pub enum UpgradeCommand {
-    /// Show each member's release and feature level, and the remaining upgrade steps.
+    /// Show each member's release, the remaining upgrade steps, and what the upgrade changes in this cluster.
     #[command(
-        after_help = "Upgrade one node at a time: non-voting members, then voters, the leader last. Then raise the feature level.
-  featureops upgrade plan                 # repeat after each step
-  featureops upgrade raise --to 3 --dry-run
-  featureops upgrade raise --to 3"
+        after_help = "Upgrade one node at a time: non-voting members, then voters, the leader last. The cluster then raises its
+feature level by itself.
+  featureops upgrade plan                 # repeat after each step"
     )]
     Plan,
-    /// Raise the cluster's feature level to enable new features. Cannot be undone.
+    /// Raise the cluster's feature level now, as it does by itself once every member supports it. Cannot be undone.
     Raise {
         /// The new level, which every member must support.
         #[arg(long, value_name = "LEVEL")]
@@ -60,17 +60,6 @@ fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
         ("all members support", known),
     ]);
 
-    for level in plan
-        .levels
-        .iter()
-        .filter(|level| level.feature_level > plan.feature_level)
-    {
-        page.line(
-            Tone::Plain,
-            format!("level {} adds: {}", level.feature_level, level.brings),
-        );
-    }
-
     page.list(&plan.members, "the node is not in a cluster", |member| {
         let level = if member.feature_level == 0 {
             "-".to_owned()
@@ -98,7 +87,12 @@ fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
     });
 
     page.heading("Next");
-    if plan.steps.is_empty() {
+    if plan.steps.is_empty() && !plan.effects.is_empty() {
+        page.line(
+            Tone::Plain,
+            "every member is upgraded; check the changes below",
+        );
+    } else if plan.steps.is_empty() {
         page.line(
             Tone::Good,
             "nothing: every member runs the same release, at the highest level it supports",
@@ -108,4 +102,32 @@ fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
     for (number, step) in plan.steps.iter().enumerate() {
         page.line(Tone::Plain, format!("{}. {step}", number + 1));
     }
+
+    if !plan.effects.is_empty() {
+        page.heading("What the upgrade changes here");
+    }
+    for effect in &plan.effects {
+        page.line(Tone::Plain, describe_effect(effect));
+    }
+    if plan.effects_left_out > 0 {
+        page.line(Tone::Plain, format!("and {} more", plan.effects_left_out));
+    }
+}
+
+fn describe_effect(effect: &v1::UpgradeEffect) -> String {
+    let change = match effect.kind() {
+        Kind::LostGuardrails => "its guardrails were never stored whole; set them again",
+        Kind::WiderCondition => {
+            "a condition on currentTime or targetingKey can match more users than before version 0.1.5; check it"
+        }
+        Kind::ExperimentNeedsRestart => {
+            "it counts users whose window is still open, so it only proposes growth; restart it"
+        }
+        Kind::ExperimentMigrates => {
+            "the raise gives it today's rules, and supersedes its proposals to grow"
+        }
+        Kind::RolloutMigrates => "the raise restarts its rollout's stage, at the present share",
+        Kind::Unspecified => "a newer command line can say how it changes",
+    };
+    format!("{}: {change}", effect.name)
 }

@@ -199,7 +199,7 @@ fn read_template(path: &std::path::Path) -> Result<String, Failure> {
         Failure::usage(format!("--template {}: {error}", path.display()))
     };
     let text = settings::read_bounded(path, 64 << 10).map_err(|error| failed(&error))?;
-    match text.trim_start_matches('\u{feff}').trim() {
+    match text.trim() {
         "" => Err(failed(&"the file is empty")),
         json => Ok(json.to_owned()),
     }

@@ -3,8 +3,8 @@
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
-use std::time::Duration;
 
+use featureops_proto::internal::backoff::{Backoff, jittered};
 use featureops_proto::v1::{
     ReportExposuresRequest, ReportFactsResponse, ReportOutcomesRequest, Verdict,
 };
@@ -168,7 +168,7 @@ impl Shared {
     /// Sends one batch until it is answered or permanently rejected, or the client closes.
     async fn deliver(&self, sequence: u64, events: Vec<Event>) {
         let (first, longest) = self.settings.backoff;
-        let mut pause = first;
+        let mut backoff = Backoff::new(first, longest);
         let mut ending = self.ending.subscribe();
         loop {
             let answered = tokio::select! {
@@ -191,10 +191,8 @@ impl Shared {
             tokio::select! {
                 biased;
                 _ = ending.wait_for(|ending| *ending) => break,
-                () = tokio::time::sleep(jittered(pause, random)) => {}
+                () = tokio::time::sleep(jittered(backoff.next_wait(), random)) => {}
             }
-
-            pause = pause.saturating_mul(2).min(longest);
         }
 
         self.tell(&events, |_| Fate::Unanswered);
@@ -331,13 +329,6 @@ async fn until(due: Option<Instant>) {
     }
 }
 
-/// Between half and all of the pause, so that clients do not all reconnect at once.
-fn jittered(pause: Duration, random: u64) -> Duration {
-    let half = pause / 2;
-    let part = u32::try_from(random % 1_024).unwrap_or(0);
-    half.saturating_add(half.saturating_mul(part) / 1_024)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -365,17 +356,5 @@ mod tests {
         let counts = shared.counters.read();
         assert_eq!((counts.unanswered, counts.unheard), (3, 1));
         assert_eq!(heard.load(std::sync::atomic::Ordering::Relaxed), 3);
-    }
-
-    #[test]
-    fn pauses_stay_between_half_and_whole_and_differ() {
-        let pause = Duration::from_millis(100);
-        let mut seen = std::collections::BTreeSet::new();
-        for random in 0..2_048 {
-            let jittered = jittered(pause, random);
-            assert!((pause / 2..=pause).contains(&jittered));
-            seen.insert(jittered);
-        }
-        assert_eq!(seen.len(), 1_024);
     }
 }

@@ -27,15 +27,11 @@ mod spelling;
 mod syntax;
 mod wrappers;
 
-#[doc(hidden)]
 pub use broken_reads::{Keys, broken_reads};
 pub use copy::write_patched_copy;
-#[doc(hidden)]
 pub use leftovers::{Leftovers, affected_tests, leftovers};
 pub use remove::{Change, Removal, remove};
 pub use repository::{Note, Progress, Repository};
 pub use sarif::sarif;
-#[doc(hidden)]
-pub use sarif::sarif_with_archived;
 pub use scan::{Kind, Reference, Scan, Survey, scan, survey};
 pub use sdk::Wrapper;

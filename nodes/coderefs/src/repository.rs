@@ -9,6 +9,7 @@ use std::fs::File;
 use std::io::Read as _;
 use std::path::Path;
 
+use encoding_rs::{Encoding, UTF_8};
 use serde::Serialize;
 
 use crate::aliases::Alias;
@@ -81,22 +82,6 @@ pub(crate) fn extension(path: &str) -> &str {
     path.rsplit_once('.').map_or("", |(_, extension)| extension)
 }
 
-fn utf16(bytes: &[u8]) -> Option<String> {
-    let decode = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return None,
-    };
-    Some(String::from_utf16_lossy(
-        &bytes
-            .as_chunks()
-            .0
-            .iter()
-            .map(|pair| decode(*pair))
-            .collect::<Vec<_>>(),
-    ))
-}
-
 impl Source {
     fn new(path: String, text: String) -> Self {
         let is_generated = text.lines().take(5).any(|line| {
@@ -137,7 +122,8 @@ impl Source {
         };
 
         let mut bytes = read(SNIFFED_BYTES)?;
-        if bytes.contains(&0) && utf16(&bytes).is_none() && Grammar::of(path).is_none() {
+        let encoding = Encoding::for_bom(&bytes).map_or(UTF_8, |(encoding, _)| encoding);
+        if bytes.contains(&0) && encoding == UTF_8 && Grammar::of(path).is_none() {
             return Ok(None);
         }
         if bytes.len() as u64 == SNIFFED_BYTES {
@@ -146,8 +132,10 @@ impl Source {
         if bytes.len() as u64 > MAX_FILE_BYTES {
             return Err("not searched: larger than 64 MiB; exclude it if it holds no flag".into());
         }
-        let text = utf16(&bytes).unwrap_or_else(|| String::from_utf8_lossy(&bytes).into_owned());
-        let mut source = Self::new(path.to_owned(), text);
+
+        // The byte order mark stays in the text, because a patch must match the file's first line.
+        let (text, _) = encoding.decode_without_bom_handling(&bytes);
+        let mut source = Self::new(path.to_owned(), text.into_owned());
         if source.text.contains('\0') {
             source.text_only = Some("searched as text only: binary content");
         }

@@ -32,13 +32,8 @@ fn result(rule: &str, message: &str, path: &str, line: usize, column: usize) -> 
     })
 }
 
-/// Locations are relative to the scanned folder.
-pub fn sarif(scan: &Scan) -> Value {
-    sarif_with_archived(scan, &[])
-}
-
-/// As [`sarif`], and tells the `archived` keys from the other undefined ones.
-pub fn sarif_with_archived(scan: &Scan, archived: &[String]) -> Value {
+/// Locations are relative to the scanned folder. The `archived` keys are told from the other undefined ones.
+pub fn sarif(scan: &Scan, archived: &[String]) -> Value {
     let mut results = Vec::new();
     for found in &scan.references {
         let (rule, state) = match found.kind {

@@ -1,6 +1,5 @@
-//! The Parquet writer of the event history and the warehouse export. Not a stable interface.
+//! The Parquet writer of the event history and the warehouse export.
 
 #![forbid(unsafe_code)]
 
-#[doc(hidden)]
 pub mod internal;

@@ -213,14 +213,12 @@ impl FeatureStore {
     }
 
     /// The names of the attributes that it provides.
-    #[doc(hidden)]
     pub fn attribute_names(&self) -> impl Iterator<Item = &str> {
         let declared = self.settings.attributes.iter();
         declared.map(|attribute| attribute.name.as_str())
     }
 
     /// Counts the evaluations that left a user out of an experiment, because a rule's attributes were unavailable.
-    #[doc(hidden)]
     pub const fn unenrolled(&self) -> &AtomicU64 {
         &self.unenrolled
     }

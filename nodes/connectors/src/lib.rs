@@ -6,7 +6,6 @@ pub mod clickhouse;
 pub mod features;
 pub mod kafka;
 mod redis_connection;
-#[doc(hidden)]
 pub mod segment;
 pub mod settings;
 pub mod warehouse;

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::LazyLock;
 
+use featureops_proto::internal::byte_order_mark;
 use featureops_proto::unix_ms;
 use paths::{Found, Node, members, scalar};
 use prost_types::{Timestamp, Value};
@@ -210,12 +211,8 @@ impl Reader {
 }
 
 fn text(bytes: &[u8]) -> Option<&str> {
-    Some(
-        str::from_utf8(bytes)
-            .ok()?
-            .trim_start_matches('\u{feff}')
-            .trim_start(),
-    )
+    let text = str::from_utf8(bytes).ok()?;
+    Some(byte_order_mark::strip(text).trim_start())
 }
 
 /// A request's body: one message, a list of them, or a batch.
@@ -448,19 +445,13 @@ impl<'a> Message<'a> {
     }
 
     /// The first finite number, numeric string, or boolean as 0 or 1.
-    ///
-    /// # Errors
-    /// There are values, but none of these.
-    pub fn value(&self) -> Result<Option<f64>, String> {
+    pub fn value(&self) -> Option<f64> {
         let number = |json| match scalar(json)?.trim() {
             "true" => Some(1.0),
             "false" => Some(0.0),
             text => text.parse().ok().filter(|number: &f64| number.is_finite()),
         };
-        match self.all(Field::Value).find_map(number) {
-            None if self.json(Field::Value).is_some() => Err("value is not a number".to_owned()),
-            found => Ok(found),
-        }
+        self.all(Field::Value).find_map(number)
     }
 
     /// # Errors
@@ -630,7 +621,7 @@ pub fn read_all(bytes: &[u8]) -> Result<usize, String> {
     drop(body.batch.as_ref().map(attributes));
     let is_valid = |message: &Message<'_>| {
         std::hint::black_box((
-            message.value().ok(),
+            message.value(),
             message.skew_ms(body.batch.as_ref(), 0),
             message.id(),
             message.name(),

@@ -320,8 +320,11 @@
     try {
       fill(area, new TextDecoder(encoding, { fatal: true }).decode(bytes));
     } catch {
-      // Excel on Windows saves CSV in this encoding.
-      fill(area, new TextDecoder("windows-1252").decode(bytes));
+      // An empty picker reports a change when the same file is chosen again.
+      picker.value = "";
+      picker.setCustomValidity("The file is not in UTF-8. Save it as CSV UTF-8, and choose it again.");
+      picker.reportValidity();
+      area.addEventListener("input", () => picker.setCustomValidity(""), { once: true });
     }
   }
 

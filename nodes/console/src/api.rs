@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::http::{Request, Version, header};
 use bytes::{Buf as _, Bytes};
-pub use featureops_proto::internal::Rpc;
+use featureops_proto::internal::Rpc;
 use featureops_proto::v1::Consequences;
 use featureops_text::internal::consequences::CONFIRM;
 use prost::Message as _;

@@ -2,7 +2,6 @@
 
 use std::sync::{Arc, OnceLock};
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::names as resource_names;
 use featureops_proto::internal::{ListRpc, Rpc};
 use featureops_proto::v1::token::Role;
@@ -101,12 +100,12 @@ impl Context {
 
     /// For a part of a page that is left out if it does not exist or the user may not see it.
     pub async fn optional<R: Rpc>(&self, request: R) -> Result<Option<R::Response>> {
-        use Code::{FailedPrecondition, NotFound, PermissionDenied, Unimplemented};
+        use Code::{FailedPrecondition, NotFound, PermissionDenied};
         match self.api.call(request).await {
             Err(status)
                 if matches!(
                     status.code(),
-                    NotFound | PermissionDenied | FailedPrecondition | Unimplemented
+                    NotFound | PermissionDenied | FailedPrecondition
                 ) =>
             {
                 Ok(None)
@@ -199,12 +198,11 @@ impl Context {
     pub fn may_request(&self, environment: &str) -> bool {
         let edits_in = |id: &String| self.may_in(Role::Edit, id);
         self.may_in(Role::Edit, environment)
-            || self.has_teams()
-                && self
-                    .caller
-                    .environment_roles
-                    .iter()
-                    .any(|environment_role| edits_in(&environment_role.environment))
+            || self
+                .caller
+                .environment_roles
+                .iter()
+                .any(|environment_role| edits_in(&environment_role.environment))
     }
 
     /// Whether the caller's teams let them change a flag of this team.
@@ -212,21 +210,6 @@ impl Context {
         !self.caller.limited_to_teams
             || self.caller.teams.contains(team)
             || self.reaches_all_teams(Role::Edit, &self.environment)
-    }
-
-    /// Whether the cluster's feature level has display names for flags and metrics.
-    pub const fn has_display_names(&self) -> bool {
-        self.caller.feature_level >= levels::DISPLAY_NAMES
-    }
-
-    /// Whether the cluster's feature level has teams and comments.
-    pub const fn has_teams(&self) -> bool {
-        self.caller.feature_level >= levels::TEAMS
-    }
-
-    /// Whether the cluster's feature level has change requests and what came with them.
-    pub const fn has_changes(&self) -> bool {
-        self.caller.feature_level >= levels::CHANGE_REQUESTS
     }
 
     /// Shows an error beside its field, and returns it as a banner.

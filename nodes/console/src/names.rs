@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use featureops_proto::v1;
 use featureops_text::format::key_of;
 use featureops_text::internal::effects::{SegmentNames, conditions_text, named_segment_text};
-pub use featureops_text::internal::variant::{is_generated, of_value};
+use featureops_text::internal::variant::{is_generated, of_value};
 
 use crate::Result;
 use crate::context::Context;
@@ -50,7 +50,7 @@ impl Names {
 
         // Keys are sorted, so the last prefix is the longest.
         let (flag, rest) = prefixed.next_back().unwrap_or(("", key));
-        let words = text::sentence(format!("{flag}{}", rest.replace(SEPARATORS, " ")).trim());
+        let words = text::capitalized(format!("{flag}{}", rest.replace(SEPARATORS, " ")).trim());
         if words.is_empty() {
             key.to_owned()
         } else {

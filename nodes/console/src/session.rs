@@ -27,8 +27,7 @@ pub struct Session {
     pub csrf: String,
     /// The token was issued at single sign-on, and stops working at sign-out.
     pub issued: bool,
-    /// The token is the secret of a session that a password started. Released cookies lack this field.
-    #[serde(default)]
+    /// The token is the secret of a session that a password started.
     pub by_password: bool,
 }
 
@@ -284,13 +283,6 @@ mod tests {
         assert_eq!(open(b"another", cookie, 1), None);
         assert_eq!(open(b"cluster", &cookie.replace('=', "=AAAA"), 1), None);
         assert_eq!(open(b"cluster", cookie, Session::SECONDS * 1_000), None);
-    }
-
-    #[test]
-    fn a_released_session_still_opens() {
-        let json = r#"{"token":"fo_secret","csrf":"1","issued":true}"#;
-        let session: Session = serde_json::from_str(json).unwrap();
-        assert!(session.issued && !session.by_password);
     }
 
     #[test]

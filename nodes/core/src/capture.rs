@@ -39,7 +39,6 @@ pub(crate) fn divert(entry: &Entry) -> Result<(), Status> {
 }
 
 /// As [`capture`], with the warnings that the handler would have answered with.
-#[doc(hidden)]
 pub async fn capture_with_warnings(
     handler: impl Future<Output = Result<(), Status>>,
 ) -> Result<(Entry, Vec<String>), Status> {
@@ -51,7 +50,6 @@ pub async fn capture_with_warnings(
 }
 
 /// Passes a handler's warnings to the change request that captures its write, if any.
-#[doc(hidden)]
 pub fn warn(warnings: impl IntoIterator<Item = String>) {
     let _ = WARNINGS.try_with(|all| all.borrow_mut().extend(warnings));
 }

@@ -54,8 +54,6 @@ pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, St
 }
 
 /// Completes a write of some fields, so that the parts of `held` that it does not name keep their meaning.
-/// It needs feature level 10.
-#[doc(hidden)]
 pub fn keep_meaning(flag: &mut Flag, held: &Flag, paths: &[String]) {
     if paths.iter().all(|path| path != "disabled_serves_safe") {
         keep_off(flag, held);
@@ -63,16 +61,14 @@ pub fn keep_meaning(flag: &mut Flag, held: &Flag, paths: &[String]) {
     follow_default(flag, held);
 }
 
-/// Completes a whole definition in the same way. It needs feature level 10.
-#[doc(hidden)]
+/// Completes a whole definition in the same way.
 pub fn keep_meaning_of_whole(flag: &mut Flag, held: &Flag) {
-    // A file or an older client may lack the field, and writing the same definition again must change nothing.
+    // A file may lack the field, and writing the same definition again must change nothing.
     flag.disabled_serves_off |= needs_serves_off(flag, held);
     follow_default(flag, held);
 }
 
 /// Whether a flag that stays off would give everyone its safe variant in place of the variant that means off.
-#[doc(hidden)]
 #[must_use]
 pub fn needs_serves_off(flag: &Flag, held: &Flag) -> bool {
     !flag.disabled_serves_off
@@ -143,7 +139,7 @@ pub(crate) fn merged(held: &Flag, change: &ScheduledChange) -> Result<Merged<Fla
     let paths = rebase::named_paths(change.update_mask.as_ref());
 
     if let Some(base) = &change.base {
-        // A base from before feature level 10 has no name, and only the rules.
+        // A base without a name holds only the rules.
         if let Some(paths) = paths
             && !base.name.is_empty()
         {
@@ -169,7 +165,6 @@ pub(crate) fn merged(held: &Flag, change: &ScheduledChange) -> Result<Merged<Fla
 }
 
 /// Whether everyone who meets the `narrow` conditions is known to meet the `wide` ones.
-#[doc(hidden)]
 #[must_use]
 pub fn covers(wide: &[Condition], narrow: &[Condition]) -> bool {
     featureops_evaluation::lint::covers(wide, narrow)
@@ -230,7 +225,6 @@ fn dropped_imports<'a>(flag: &Flag, held: &'a Flag) -> Vec<&'a Rule> {
 
 /// Starts each new sticky split from the buckets of the split that served its users so far, so that neither another id nor a
 /// narrower audience takes a variant from them.
-#[doc(hidden)]
 #[must_use]
 pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
     let is_hashed = |known: &Rule| matches!(&known.serve, Some(rule::Serve::Split(split)) if split.hashing.is_some());

@@ -89,10 +89,8 @@ pub struct Core {
     /// Set in a relay, whose replica is empty.
     pub(crate) mirror: OnceLock<crate::mirror::Mirror>,
     /// While the disk takes no writes: whether another member may be ahead of this one.
-    #[doc(hidden)]
     pub has_better_peer: std::sync::atomic::AtomicBool,
     /// This node was removed from its cluster, so no kill switch reaches it any more.
-    #[doc(hidden)]
     pub is_removed: std::sync::atomic::AtomicBool,
 }
 
@@ -121,7 +119,6 @@ pub struct Write<'a> {
 }
 
 impl<'a> Write<'a> {
-    #[doc(hidden)]
     #[must_use]
     pub fn new(
         from: &'a Sent,
@@ -307,14 +304,10 @@ impl Core {
             return String::new();
         };
 
-        let before = self.replica.read(|state| {
-            (state.feature_level() >= featureops_state::teams::LEVEL)
-                .then(|| state.flag(name.environment, name.id))
-        });
-
-        before
-            .map(|before| featureops_text::title::of_edit(before.as_ref(), after))
-            .unwrap_or_default()
+        let before = self
+            .replica
+            .read(|state| state.flag(name.environment, name.id));
+        featureops_text::title::of_edit(before.as_ref(), after)
     }
 
     /// Waits until everything applied here is published, so that control-plane reads from the snapshot are
@@ -368,18 +361,8 @@ impl Core {
     /// # Errors
     /// The entry was rejected, or there was no reply.
     pub async fn propose(&self, entry: &Entry) -> Result<(u64, Done), Status> {
-        // Every release decodes a backup note, and the state machine audits its rejection.
-        if let Some(command) = &entry.command
-            && !matches!(
-                command,
-                featureops_proto::log::entry::Command::NoteBackup(_)
-            )
-        {
-            self.replica.check_feature_level(command).await?;
-        }
-
         let span = tracing::debug_span!("propose");
-        let proposed = self.replica.propose(entry.encode_to_vec());
+        let proposed = self.replica.propose(entry);
         let (position, reply) = match tracing::Instrument::instrument(proposed, span).await {
             Ok(answered) => answered,
             Err(failure) => {
@@ -404,6 +387,7 @@ impl Core {
 
     /// A dry run: applies an entry to a copy of the state. Returns the copy and the entry's outcome.
     async fn rehearse(&self, entry: Entry) -> Result<(Box<State>, Result<Done, Status>), Status> {
+        self.replica.check_storable(&entry).await?;
         let bytes = entry.encode_to_vec();
         State::check_entry(&bytes).map_err(|refusal| refusal::refused(&refusal))?;
         if !entry.request_id.is_empty() {
@@ -544,19 +528,6 @@ impl Core {
             .member()
             .strayed()
             .map_or(Ok(()), |why| Err(Failure::Halted(why).into()))
-    }
-
-    /// Fails below a feature level. `what` begins the message, as in "a relay needs".
-    ///
-    /// # Errors
-    /// The cluster's level is lower.
-    #[doc(hidden)]
-    pub fn require_level(&self, level: u32, what: &str) -> Result<(), Status> {
-        if self.replica.read(State::feature_level) >= level {
-            return Ok(());
-        }
-        let message = format!("{what} feature level {level}; upgrade the cluster first");
-        Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message))
     }
 
     /// Whether this node's unit key matches the cluster's.

@@ -5,20 +5,15 @@
 pub mod access;
 pub mod capture;
 mod concurrent;
-#[doc(hidden)]
 pub mod consequences;
 pub mod definition;
 pub mod draining;
-#[doc(hidden)]
 pub mod gather;
 mod handle;
 pub mod ingest;
 pub mod limits;
-#[doc(hidden)]
 pub mod merge;
-#[doc(hidden)]
 pub mod mirror;
-#[doc(hidden)]
 pub mod names;
 pub mod observation;
 pub mod page;
@@ -34,7 +29,6 @@ mod start;
 mod start_error;
 pub mod store;
 pub mod streaming;
-#[doc(hidden)]
 pub mod targeting;
 mod thread_safety;
 pub mod usage;

@@ -84,7 +84,6 @@ pub fn rules(core: &Core) -> Option<Arc<RelayRules>> {
 }
 
 /// `None` on a node.
-#[doc(hidden)]
 #[must_use]
 pub fn user_sets(core: &Core) -> Option<Arc<UserSets>> {
     core.mirror.get().map(|mirror| mirror.sets.load_full())

@@ -39,7 +39,6 @@ const SPAN_SERIES: [&str; 2] = ["server_spans.error", "server_spans.duration"];
 /// Bounds the comparisons of one write, which can import thousands of flags.
 const MAX_FINDINGS: usize = 50;
 /// Bounds the calls of [`check_slip`] for one list in a request.
-#[doc(hidden)]
 pub const MAX_CHECKED_NAMES: usize = 50;
 
 /// What the commands newly name and no node knows. Call it before they apply.

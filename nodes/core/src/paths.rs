@@ -145,27 +145,23 @@ pub fn is_telemetry(path: &str) -> bool {
 pub fn is_segment(path: &str) -> bool {
     let path = path.strip_suffix('/').unwrap_or(path);
     SEGMENT.contains(&path)
-        || [internal::BEACON, internal::SOURCE_CONFIG].contains(&path)
-        || path.starts_with(internal::PIXEL)
-        || internal::project_key(path).is_some()
+        || [BEACON, SOURCE_CONFIG].contains(&path)
+        || path.starts_with(PIXEL)
+        || project_key(path).is_some()
 }
 
-/// For featureops' own crates. These items may change in any release.
-#[doc(hidden)]
-pub mod internal {
-    /// Where RudderStack's browser library sends beacons, and loads its settings.
-    pub const BEACON: &str = "/beacon/v1/batch";
-    pub const SOURCE_CONFIG: &str = "/sourceConfig";
-    /// Starts the addresses of Segment's tracking pixel.
-    pub const PIXEL: &str = "/v1/pixel/";
+/// Where RudderStack's browser library sends beacons, and loads its settings.
+pub const BEACON: &str = "/beacon/v1/batch";
+pub const SOURCE_CONFIG: &str = "/sourceConfig";
+/// Starts the addresses of Segment's tracking pixel.
+pub const PIXEL: &str = "/v1/pixel/";
 
-    /// The write key in the address of the settings of Segment's browser library.
-    #[must_use]
-    pub fn project_key(path: &str) -> Option<&str> {
-        path.strip_prefix("/v1/projects/")?
-            .strip_suffix("/settings")
-            .filter(|key| !key.contains('/'))
-    }
+/// The write key in the address of the settings of Segment's browser library.
+#[must_use]
+pub fn project_key(path: &str) -> Option<&str> {
+    path.strip_prefix("/v1/projects/")?
+        .strip_suffix("/settings")
+        .filter(|key| !key.contains('/'))
 }
 
 /// Whether the path belongs to the console.

@@ -10,7 +10,6 @@ pub fn changed_fields(before: &Flag, after: &Flag) -> Vec<String> {
 }
 
 /// The paths of a mask. `None` if it stands for the whole definition.
-#[doc(hidden)]
 #[must_use]
 pub fn named_paths(mask: Option<&FieldMask>) -> Option<&[String]> {
     let paths = mask?.paths.as_slice();

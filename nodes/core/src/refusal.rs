@@ -18,11 +18,7 @@ use crate::replication::unit_key::Standing;
 /// The domain of every `ErrorInfo`.
 pub const DOMAIN: &str = "featureops";
 /// The key in an `ErrorInfo`'s metadata that says how to follow the message on the command line.
-#[doc(hidden)]
 pub const HINT: &str = "hint";
-/// The hint of a refusal for a feature level that is too low.
-#[doc(hidden)]
-pub const UPGRADE_HINT: &str = "see 'featureops upgrade plan'";
 /// Maximum characters of a caller's value echoed in an error.
 const SHOWN_CHARACTERS: usize = 80;
 /// Characters of a field's path, which may hold a caller's names too.
@@ -66,6 +62,8 @@ pub enum Failure {
     NotLeader(String),
     /// The request cannot be handled yet; nothing was proposed.
     NotReady(String),
+    /// The cluster's feature level cannot store the command yet; nothing was proposed.
+    Upgrading,
     /// The proposer's queue is full; nothing was proposed.
     Overloaded(String),
     /// The state machine halted or the node is draining; nothing was proposed.
@@ -90,6 +88,13 @@ impl From<Failure> for Status {
                 Code::Unavailable,
                 "NOT_READY",
                 format!("{detail}; nothing was written: try again"),
+            ),
+            Failure::Upgrading => (
+                Code::Unavailable,
+                "NOT_READY",
+                "the cluster takes this write once every member runs the new version; nothing was written: \
+                 try again, or see 'featureops upgrade plan'"
+                    .to_owned(),
             ),
             Failure::Overloaded(detail) => (
                 Code::ResourceExhausted,
@@ -132,7 +137,6 @@ impl From<Failure> for Status {
 }
 
 /// Adds how to follow a refusal on the command line. The message itself names no command or option, because the console shows it.
-#[doc(hidden)]
 pub trait Hinted {
     #[must_use]
     fn hint(self, hint: impl ToString) -> Self;
@@ -235,7 +239,6 @@ pub fn bad_name(field: &str) -> impl Fn(NameError) -> Status + '_ {
 }
 
 /// A definition that does not compile. `field` is where the request has it.
-#[doc(hidden)]
 pub fn uncompiled(field: &str) -> impl Fn(featureops_evaluation::CompileError) -> Status + '_ {
     move |error| {
         invalid(
@@ -258,11 +261,7 @@ pub fn not_found(field: &str, name: &str) -> Status {
 
 /// A refusal with one of the API's codes.
 pub fn coded(code: ErrorCode, message: impl ToString) -> Status {
-    let status = with_reason(status_code(code), code.as_str(), message.to_string(), &[]);
-    match code {
-        ErrorCode::FeatureLevelTooLow => status.hint(UPGRADE_HINT),
-        _ => status,
-    }
+    with_reason(status_code(code), code.as_str(), message.to_string(), &[])
 }
 
 /// The node does not have the cluster's state yet, and is waiting for `what`. Clients keep their data and try
@@ -275,7 +274,6 @@ pub fn no_state(what: Option<&str>) -> Status {
 }
 
 /// This node evaluates no flags, because changes no longer reach it.
-#[doc(hidden)]
 pub fn removed() -> Status {
     let message =
         "this node was removed from its cluster, so its flags are out of date; use another node";
@@ -283,7 +281,6 @@ pub fn removed() -> Status {
 }
 
 /// The caller asked for a node that is current.
-#[doc(hidden)]
 pub fn not_current() -> Status {
     let message = "this node may be missing recent changes; try another node";
     with_reason(Code::Unavailable, "NOT_CURRENT", message.to_owned(), &[])
@@ -368,7 +365,6 @@ pub fn too_many(what: String, wait: Duration) -> Status {
 }
 
 /// As [`too_many`], with a message that names the wait itself.
-#[doc(hidden)]
 pub fn retry_later(message: &str, wait: Duration) -> Status {
     let mut details = ErrorDetails::with_retry_info(Some(wait));
     details.set_error_info(
@@ -380,7 +376,6 @@ pub fn retry_later(message: &str, wait: Duration) -> Status {
 }
 
 /// The request cannot work as things stand.
-#[doc(hidden)]
 pub fn failed_precondition(reason: &str, message: &str) -> Status {
     with_reason(Code::FailedPrecondition, reason, message.to_owned(), &[])
 }

@@ -10,7 +10,6 @@ use crate::limits::{REQUEST_ID_BYTES_MAX, TEXT_BYTES_MAX};
 use crate::refusal;
 
 /// What a handler of an RPC returns.
-#[doc(hidden)]
 pub type Reply<T> = Result<tonic::Response<T>, Status>;
 
 /// An environment named by its id or as `environments/{id}`.

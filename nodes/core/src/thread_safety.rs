@@ -3,7 +3,6 @@
 //! Otherwise the compiler derives them again, through all of Raft and the state machine, for each async function.
 
 /// Takes a struct with all its field names. It fails to compile if a field is missing or is not `Send` and `Sync`.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! thread_safe {
     ($name:ident { $($field:tt),* }) => {

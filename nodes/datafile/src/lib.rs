@@ -5,7 +5,6 @@ pub mod experiment;
 mod formats;
 mod numbers;
 mod options;
-#[doc(hidden)]
 pub mod past_results;
 mod progress;
 pub mod reading;
@@ -14,5 +13,6 @@ mod table;
 mod tests;
 pub mod values;
 
+pub use formats::guess_delimiter;
 pub use options::{Format, Header, Options, same_name};
 pub use table::{Row, Table};

@@ -1,4 +1,4 @@
-//! What a caller can tell the reader. Anything left out is detected.
+//! What a caller can tell the reader. Anything left out is detected, except the encoding.
 
 /// A text format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,8 +26,10 @@ pub struct Options {
     pub delimiter: Option<u8>,
     /// The decimal mark, `.` or `,`.
     pub decimal: Option<u8>,
-    /// An encoding label such as `windows-1250`.
+    /// An encoding label such as `windows-1250`. The default is UTF-8, and a byte order mark overrides both.
     pub encoding: Option<String>,
+    /// The command has `--encoding`, so an error may suggest it.
+    pub has_encoding_option: bool,
     /// The worksheet of a workbook.
     pub sheet: Option<String>,
     pub header: Header,

@@ -1,5 +1,6 @@
 //! What a command is given to read: a file or standard input, within a bound.
 
+use std::borrow::Cow;
 use std::fs::File;
 use std::io::{Read, stdin};
 use std::path::Path;
@@ -46,10 +47,22 @@ pub fn read_within(source: impl Read, bytes_max: u64, hint: &str) -> Result<Vec<
 /// Like [`read_within`], as text.
 ///
 /// # Errors
-/// As [`read_within`], or it is no UTF-8.
+/// As [`read_within`] and [`decode`].
 pub fn text_within(source: impl Read, bytes_max: u64, hint: &str) -> Result<String, String> {
     let bytes = read_within(source, bytes_max, hint)?;
-    String::from_utf8(bytes).map_err(|_| "is not UTF-8".to_owned())
+    decode(&bytes).map(Cow::into_owned)
+}
+
+/// Decodes UTF-8, or the UTF-16 with a byte order mark that PowerShell's `>` writes. The text has no byte order mark.
+///
+/// # Errors
+/// A byte is invalid.
+pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
+    let (text, encoding, has_errors) = encoding_rs::UTF_8.decode(bytes);
+    if has_errors {
+        return Err(format!("is not {}; save it as UTF-8", encoding.name()));
+    }
+    Ok(text)
 }
 
 #[cfg(test)]
@@ -65,8 +78,19 @@ mod tests {
         );
         assert_eq!(
             text_within(&b"\xff"[..], 2, ""),
-            Err("is not UTF-8".to_owned())
+            Err("is not UTF-8; save it as UTF-8".to_owned())
         );
         assert!(open(Path::new("no-such-file")).is_err());
+    }
+
+    #[test]
+    fn a_byte_order_mark_selects_the_encoding_and_is_removed() {
+        for bytes in [
+            &b"\xef\xbb\xbf\xc3\xa9"[..],
+            b"\xff\xfe\xe9\0",
+            b"\xfe\xff\0\xe9",
+        ] {
+            assert_eq!(text_within(bytes, 9, "").as_deref(), Ok("é"));
+        }
     }
 }

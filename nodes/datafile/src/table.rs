@@ -45,7 +45,6 @@ impl Table {
     }
 
     /// This table, with errors and notes for a person who chooses the decimal mark in a form. They name no option.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_form(mut self) -> Self {
         self.chosen_in = ChosenIn::Form;
@@ -106,7 +105,6 @@ impl Table {
     }
 
     /// Whether each row names its own columns, as in JSON.
-    #[doc(hidden)]
     pub fn is_sparse(&self) -> bool {
         self.batch.metadata.is_sparse
     }

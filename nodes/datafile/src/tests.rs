@@ -83,6 +83,7 @@ fn every_form_of_a_table_gives_the_same_rows() {
             .replace(",\n", ",\\N\n")
             .replace("city", "\u{feff} City "),
         plain.replace("3\n", "3\n,\ncity,orders\n"),
+        plain.replace("3\n", "3\n\u{feff}city,orders\n"),
         format!("# Orders; by city\nExported,today\n\n{plain}   \n"),
         format!("sep=|\n{}", plain.replace(',', "|")),
         json.to_owned(),
@@ -92,8 +93,10 @@ fn every_form_of_a_table_gives_the_same_rows() {
     let encoded = [
         gzip,
         zstd::encode_all(json.as_bytes(), 1).unwrap(),
-        encoding_rs::WINDOWS_1252.encode(plain).0.into_owned(),
-        plain.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+        format!("\u{feff}{plain}")
+            .encode_utf16()
+            .flat_map(u16::to_be_bytes)
+            .collect(),
         format!("\u{feff}{plain}")
             .encode_utf16()
             .flat_map(u16::to_le_bytes)
@@ -111,15 +114,85 @@ fn every_form_of_a_table_gives_the_same_rows() {
     }
 }
 
+/// Reads the column `city` as a command with `--encoding` does.
+fn cities(bytes: &[u8], encoding: Option<&str>) -> Result<Vec<String>, String> {
+    let options = Options {
+        encoding: encoding.map(str::to_owned),
+        has_encoding_option: true,
+        ..expecting(&["city"])
+    };
+    rows(Table::from_bytes(bytes, &options)?, &["city"])
+}
+
 #[test]
-fn an_encoding_or_a_json_field_may_first_appear_late() {
-    let text = [
-        b"city\n",
-        "Amsterdam Zuid\n".repeat(30_000).as_bytes(),
-        b"M\xfcnchen\n",
-    ]
-    .concat();
-    assert_eq!(read(text, &["city"]).unwrap()[30_000], "München");
+fn an_invalid_byte_is_reported_with_its_line_and_the_named_encoding_reads_it() {
+    // With 30,000 rows, the byte is beyond the first chunk.
+    for rows_before in [0, 30_000] {
+        let ascii = "Amsterdam Zuid\n".repeat(rows_before);
+        let bytes = [b"city\n", ascii.as_bytes(), b"M\xfcnchen\n"].concat();
+        let cause = format!(
+            "line {}: has bytes that are not valid UTF-8; save the file as UTF-8",
+            rows_before + 2
+        );
+
+        let error = cities(&bytes, None).unwrap_err();
+        assert!(
+            error.starts_with(&cause) && error.contains("--encoding"),
+            "{error}"
+        );
+        assert_eq!(
+            cities(&bytes, Some("windows-1252")).unwrap()[rows_before],
+            "München"
+        );
+
+        // A command without the option does not suggest it.
+        assert_eq!(read(bytes, &["city"]).unwrap_err(), cause);
+    }
+
+    for json in [
+        &b"{\"city\":\"K\xf6ln\"}\n"[..],
+        b"[{\"city\":\"K\xf6ln\"}]",
+    ] {
+        assert!(cities(json, None).unwrap_err().contains("--encoding"));
+        assert_eq!(cities(json, Some("windows-1252")).unwrap(), ["Köln"]);
+    }
+}
+
+#[test]
+fn utf16_without_a_byte_order_mark_must_be_named() {
+    let units = "city\nKöln\n".encode_utf16();
+    let bytes: Vec<u8> = units.flat_map(u16::to_le_bytes).collect();
+
+    assert!(
+        cities(&bytes, None)
+            .unwrap_err()
+            .contains("--encoding utf-16le")
+    );
+    assert_eq!(cities(&bytes, Some("utf-16le")).unwrap(), ["Köln"]);
+}
+
+#[test]
+fn a_byte_order_mark_overrides_the_named_encoding() {
+    let marked = "\u{feff}city\nKöln\n".as_bytes();
+    assert_eq!(cities(marked, Some("windows-1252")).unwrap(), ["Köln"]);
+
+    // The option would not help, so the error does not suggest it.
+    let damaged = [marked, b"M\xfcnchen\n"].concat();
+    assert_eq!(
+        cities(&damaged, None).unwrap_err(),
+        "line 3: has bytes that are not valid UTF-8; save the file as UTF-8"
+    );
+}
+
+#[test]
+fn a_character_may_span_two_chunks() {
+    let text = format!("city\n{}", "東京都\n".repeat(100_000));
+    let found = cities(text.as_bytes(), None).unwrap();
+    assert_eq!(found, vec!["東京都"; 100_000]);
+}
+
+#[test]
+fn a_json_field_may_first_appear_late() {
     let json = "{\"id\":1}\n".repeat(9_000) + "{\"id\":2,\"spend\":5}\n";
     assert_eq!(
         read(json.as_str(), &["id", "spend"]).unwrap()[8_999..],

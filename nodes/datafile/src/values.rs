@@ -9,7 +9,6 @@ use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use prost_types::Timestamp;
 
 /// An id as every command reads it. A data frame writes the id 17 as `17.0` when its column has a gap.
-#[doc(hidden)]
 #[must_use]
 pub fn without_fraction(text: &str) -> &str {
     text.strip_suffix(".0")
@@ -40,7 +39,6 @@ pub fn is_missing(text: &str) -> bool {
 }
 
 /// Like [`is_missing`], except for the words that also name a region, a country or a plan.
-#[doc(hidden)]
 pub fn is_missing_category(text: &str) -> bool {
     !matches!(text, "NA" | "None") && is_missing(text)
 }
@@ -146,7 +144,6 @@ pub fn event_time(text: &str) -> Result<Timestamp, &'static str> {
 }
 
 /// The zone of times that name none.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct Zone {
     rules: TimeZone,
@@ -192,7 +189,6 @@ impl std::fmt::Display for Zone {
 }
 
 /// Whether a time is Unix time, or names its zone.
-#[doc(hidden)]
 pub fn has_zone(text: &str) -> bool {
     let text = text.trim();
     text.ends_with(['Z', 'z'])
@@ -281,7 +277,6 @@ impl Zone {
 /// The time in `text`, with a date such as `12/3/2026` written as `2026-03-12`. `None` if the date does not end in its year.
 ///
 /// A year of two digits is in this century, unless dashes would allow it to come first.
-#[doc(hidden)]
 pub fn with_year_first(text: &str, is_day_first: bool) -> Option<String> {
     let text = text.trim();
     let (date, clock) = text.split_at(text.find([' ', 'T']).unwrap_or(text.len()));

@@ -19,7 +19,6 @@ pub fn lines(before: &str, after: &str, context: Option<usize>) -> String {
 /// As [`lines`], but each line is printed as the line with the same number in `shown`.
 /// So a label may hold a position, and a new line does not mark all those below it.
 #[must_use]
-#[doc(hidden)]
 pub fn lines_shown_as(compared: [&str; 2], shown: [&str; 2], context: Option<usize>) -> String {
     let [[before, after], [shown_before, shown_after]] = [compared, shown]
         .map(|texts| texts.map(|text| text.split_inclusive('\n').collect::<Vec<_>>()));

@@ -302,19 +302,17 @@ pub fn met_after_ship<'s>(
         .map(move |held| (held.experiment, first))
 }
 
-/// The user's slots that the cluster should remember, by holdout: those that their key alone may not give again or, with
-/// `of_everyone`, also those that an id which is linked later would not give.
+/// The user's slots that the cluster should remember, by holdout: their key alone, or an id that is linked later,
+/// may not give them again.
 pub fn slots_to_remember<'s>(
     flag: &'s CompiledFlag,
     context: &Context<'_>,
-    of_everyone: bool,
 ) -> impl Iterator<Item = (&'s str, u16)> {
     let is_new = move |holdout: &&Holdout| {
         holdout.follows_sign_in && holdout.remembered_slot(flag, context).is_none()
     };
     flag.holdouts().filter(is_new).filter_map(move |holdout| {
         let slot = holdout.hashed_slot(flag, context)?;
-        (of_everyone || slot < holdout.end || context.anonymous_id().is_some())
-            .then_some((&*holdout.id, slot))
+        Some((&*holdout.id, slot))
     })
 }

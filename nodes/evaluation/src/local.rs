@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use crate::flag::{CompiledFlag, Serve, State};
+use crate::flag::{CompiledFlag, State};
 use crate::logic::Generation;
 use crate::{Snapshot, StickyArms};
 
 /// The limits of one flag, its prerequisites included.
 #[derive(Debug, Default, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct LocalLimits<'s> {
+pub struct LocalLimits {
     /// The version of `fractional`.
     pub fractional: u8,
     /// It has rules, for which a variant that `fractional` chose has the reason SPLIT.
@@ -26,18 +26,15 @@ pub struct LocalLimits<'s> {
     /// Its rollout counts users, so a client reports each read that a split decided.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub counts_users: bool,
-    /// Attributes that identify a unit. The exported rule would also hash a value that is no id.
-    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
-    pub ids: BTreeSet<&'s str>,
 }
 
 /// `None` for a flag whose answer does not depend on the context.
 #[must_use]
-pub fn local_limits<'s>(
-    snapshot: &'s Snapshot,
-    flag: &'s CompiledFlag,
+pub fn local_limits(
+    snapshot: &Snapshot,
+    flag: &CompiledFlag,
     known: &dyn StickyArms,
-) -> Option<LocalLimits<'s>> {
+) -> Option<LocalLimits> {
     if flag.state != State::Serving || flag.is_static() {
         return None;
     }
@@ -64,18 +61,6 @@ pub fn local_limits<'s>(
                 .filter(|prerequisite| prerequisite.state == State::Serving),
         );
 
-        limits.ids.extend(flag.unit_attribute());
-        limits
-            .ids
-            .extend(flag.rules.iter().filter_map(|rule| match &rule.serve {
-                Serve::Split { attribute, .. } => attribute.as_deref(),
-                _ => None,
-            }));
-
-        let shipped = crate::holdout::shipped_experiments(flag);
-        limits
-            .ids
-            .extend(shipped.filter_map(|experiment| flag.holdout_attribute(experiment)));
         limits.needs_node |= !flag.held_variants.is_empty();
         if let Some(allocation) = &flag.allocation {
             limits.assigns = true;

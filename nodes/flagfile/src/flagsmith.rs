@@ -40,7 +40,7 @@ pub(crate) fn convert(root: &Value, select: Option<&str>, out: &mut Builder) -> 
         let only_native = |rule| {
             both(
                 rule,
-                impossible("flags from Flagsmith need feature level 6"),
+                impossible("flags from Flagsmith have no JsonLogic form"),
             )
         };
 

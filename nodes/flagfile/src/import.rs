@@ -23,8 +23,6 @@ pub struct Target<'a> {
     /// Its id.
     pub environment: &'a str,
     pub live: &'a [Flag],
-    /// The cluster has the feature level for native imports.
-    pub takes_rules: bool,
     /// Also turn JsonLogic into rules: a flagd document's, and that of flags which are here already. Users whom an earlier import
     /// wrote into conditions go on their segments' lists.
     pub convert: bool,
@@ -235,9 +233,6 @@ fn native_flags<'b>(
     let groups = Groups::new(out, target.environment);
     let mut checked_segments = Vec::new();
     let mut native = |converted: &Converted| {
-        if !target.takes_rules {
-            return Err("rules need feature level 6".to_owned());
-        }
         let held = live.get(converted.key.as_str()).copied();
         if held.is_some_and(|flag| !flag.targeting.is_empty()) && converted.logic.is_ok() {
             import.keeps_earlier_form = true;
@@ -316,12 +311,9 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
             }
             (Err(reason), Ok(entry)) => {
                 document.insert(converted.key.clone(), entry.clone());
-                import.notes.extend(
-                    target
-                        .takes_rules
-                        .then(|| note(format!("stays JsonLogic: {reason}"))),
-                );
-
+                import
+                    .notes
+                    .push(note(format!("stays JsonLogic: {reason}")));
                 import.notes.extend(
                     converted
                         .notes
@@ -329,10 +321,7 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
                         .map(|remark| note(remark.text.clone())),
                 );
             }
-            (Err(reason), Err(other)) => import.skipped.push(note(format!(
-                "skipped: {}",
-                if target.takes_rules { &reason } else { other }
-            ))),
+            (Err(reason), Err(_)) => import.skipped.push(note(format!("skipped: {reason}"))),
         }
     }
 
@@ -357,8 +346,7 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
         &mut import.request.segments,
     );
 
-    add_archived(out, target, import);
-
+    import.request.archived.extend(out.archived.iter().cloned());
     import.skipped.extend(out.skipped.iter().cloned());
     let skipped_keys = import
         .skipped
@@ -391,24 +379,6 @@ fn skip_dependants(flags: &mut BTreeMap<&str, (Result<Flag>, bool)>) {
         flags.entry(key).and_modify(|outcome| {
             outcome.0 = Err(format!("its prerequisite '{missing}' is skipped"))
         });
-    }
-}
-
-/// Archives the flags that the vendor has archived. An older cluster cannot, so it gets a note instead.
-fn add_archived(out: &Builder, target: &Target<'_>, import: &mut Import) {
-    for key in &out.archived {
-        if target.takes_rules {
-            import.request.archived.push(key.clone());
-        } else if target
-            .live
-            .iter()
-            .any(|live_flag| id_of(&live_flag.name, Collection::Flags) == key)
-        {
-            import.notes.push(Note {
-                path: format!("flags.{key}"),
-                message: "is archived in the file; archive it here too".to_owned(),
-            });
-        }
     }
 }
 
@@ -470,15 +440,7 @@ pub fn prepare(text: &str, select: Option<&str>, target: &Target<'_>) -> Result<
         Some((source, out)) => {
             (import.source, file.document) = (source, of_vendor(out, target, &mut import))
         }
-        None if target.convert && target.takes_rules => {
-            convert_flagd(&file.document, target, &mut import)
-        }
-        None if target.convert => {
-            return Err(
-                "cannot be converted below feature level 6; see 'featureops upgrade plan'"
-                    .to_owned(),
-            );
-        }
+        None if target.convert => convert_flagd(&file.document, target, &mut import),
         None => {}
     }
 
@@ -540,9 +502,7 @@ fn add_rest(out: &Builder, select: Option<&str>, target: &Target<'_>, import: &m
         });
     }
 
-    if target.takes_rules {
-        segments::add_unused(out, target.environment, import);
-    }
+    segments::add_unused(out, target.environment, import);
     if target.convert {
         for segment in &mut import.request.segments {
             segment.inline_clauses.clear();

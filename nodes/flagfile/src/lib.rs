@@ -2,6 +2,7 @@
 
 mod builder;
 mod clauses;
+mod emit;
 mod fields;
 mod flagd;
 mod flagsmith;
@@ -23,33 +24,31 @@ mod yaml;
 
 use std::fmt;
 
+pub use emit::yaml_of_json;
+pub use import::{ENVIRONMENT_NOTE, Import, StoredSegments, Target, prepare};
+pub use rewrite::rewrite;
 use serde_json::Value;
 pub use syntax::parse;
+pub use yaml::line_of;
 
-#[doc(hidden)]
-pub mod internal {
-    pub use crate::import::{ENVIRONMENT_NOTE, Import, StoredSegments, Target, prepare};
-    pub use crate::rewrite::rewrite;
-    pub use crate::yaml::line_of;
-
-    /// Whether a document has what only `featureops export` writes, which reading it as flagd would drop.
-    #[must_use]
-    pub fn is_flags_file(document: &serde_json::Value) -> bool {
-        const SECTIONS: &str = "drift environment environments segments metrics guardrails";
-        const FIELDS: &str = "rules disabled prerequisites forced forClients staleAfterSeconds imported environments";
-        let has = |value: &serde_json::Value, names: &str| {
-            names.split(' ').any(|name| value.get(name).is_some())
-        };
-        let Some(flags) = document.get("flags").and_then(|flags| flags.as_object()) else {
-            return false;
-        };
-        !flags
-            .values()
-            .any(|flag| has(flag, "state variations fallthrough"))
-            && (document.get("drift").is_some()
-                || !flags.is_empty() && has(document, SECTIONS)
-                || flags.values().any(|flag| has(flag, FIELDS)))
-    }
+/// Whether a document has what only `featureops export` writes, which reading it as flagd would drop.
+#[must_use]
+pub fn is_flags_file(document: &serde_json::Value) -> bool {
+    const SECTIONS: &str = "drift environment environments segments metrics guardrails";
+    const FIELDS: &str =
+        "rules disabled prerequisites forced forClients staleAfterSeconds imported environments";
+    let has = |value: &serde_json::Value, names: &str| {
+        names.split(' ').any(|name| value.get(name).is_some())
+    };
+    let Some(flags) = document.get("flags").and_then(|flags| flags.as_object()) else {
+        return false;
+    };
+    !flags
+        .values()
+        .any(|flag| has(flag, "state variations fallthrough"))
+        && (document.get("drift").is_some()
+            || !flags.is_empty() && has(document, SECTIONS)
+            || flags.values().any(|flag| has(flag, FIELDS)))
 }
 
 type Result<T> = std::result::Result<T, String>;
@@ -126,7 +125,7 @@ fn parsed(
     segments: import::StoredSegments,
 ) -> Result<(FlagFile, Option<(&'static str, builder::Builder)>)> {
     let (documents, notes) = syntax::documents(text, yaml::LeadingZeros::Number)?;
-    if documents.iter().any(internal::is_flags_file) {
+    if documents.iter().any(is_flags_file) {
         return Err(
             "is a flags file, whose rules an import would drop; apply it instead".to_owned(),
         );

@@ -11,7 +11,6 @@ use crate::outline::{Entry, Outline, Shape};
 
 /// An edit to a value with an anchor also changes its aliases, which the next pass puts right.
 const MAX_PASSES: usize = 3;
-const BYTE_ORDER_MARK: char = '\u{feff}';
 
 /// Writes a value as YAML in block style.
 type Render<'a> = &'a dyn Fn(&Value) -> Result<String>;
@@ -20,9 +19,7 @@ type Render<'a> = &'a dyn Fn(&Value) -> Result<String>;
 /// The text is not YAML, or its anchors or layout do not allow the change.
 pub fn rewrite(text: &str, wanted: &Value, render: Render<'_>) -> Result<String> {
     let line_end = if text.contains("\r\n") { "\r\n" } else { "\n" };
-    let mut current = text
-        .trim_start_matches(BYTE_ORDER_MARK)
-        .replace("\r\n", "\n");
+    let mut current = text.replace("\r\n", "\n");
     if !current.ends_with('\n') {
         current.push('\n');
     }
@@ -32,8 +29,7 @@ pub fn rewrite(text: &str, wanted: &Value, render: Render<'_>) -> Result<String>
             break;
         };
         if said == *wanted {
-            let mark = text.starts_with(BYTE_ORDER_MARK).then_some(BYTE_ORDER_MARK);
-            return Ok(String::from_iter(mark) + &current.replace('\n', line_end));
+            return Ok(current.replace('\n', line_end));
         }
         current = pass(&current, &said, wanted, render)?;
     }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use featureops_proto::internal::byte_order_mark;
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
@@ -34,7 +35,7 @@ pub fn parse(text: &str) -> Result<Value> {
 }
 
 pub(crate) fn documents(text: &str, zeros: LeadingZeros) -> Result<(Vec<Value>, Vec<Note>)> {
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = byte_order_mark::strip(text);
     if ["//", "/*"]
         .into_iter()
         .any(|mark| text.trim_start().starts_with(mark))

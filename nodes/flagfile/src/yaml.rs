@@ -59,10 +59,7 @@ pub(crate) fn documents(text: &str, zeros: LeadingZeros) -> Result<(Vec<Value>, 
 /// The line of the deepest key of this path that a YAML or JSON text has. The text must have been parsed without an error.
 #[must_use]
 pub fn line_of(text: &str, path: &[&str]) -> Option<u64> {
-    let ended = format!(
-        "{}\n",
-        text.trim_start_matches('\u{feff}').replace('\t', " ")
-    );
+    let ended = format!("{}\n", text.replace('\t', " "));
 
     let mut parser = Parser::new();
     parser.set_input(ended.as_bytes());

@@ -586,7 +586,43 @@ fn rewritten(text: &str, wanted: &Value) -> Result<String, String> {
                 .collect(),
         })
     };
-    featureops_flagfile::internal::rewrite(text, wanted, &render)
+    featureops_flagfile::rewrite(text, wanted, &render)
+}
+
+#[test]
+fn written_yaml_keeps_the_order_of_keys_and_the_types_of_values() {
+    let json = r#"{"z": [1, 2.0, 1e+30, true, null, {}, []], "on": {"b": "12:30", "a": "null"},
+        "texts": ["", ".inf", "007", "a: b", "größer", "tab\t"], "lines": "one\ntwo\n\n"}"#;
+    let expected = r#"z:
+- 1
+- 2.0
+- 1e30
+- true
+- null
+- {}
+- []
+"on":
+  b: "12:30"
+  a: 'null'
+texts:
+- ''
+- '.inf'
+- "007"
+- 'a: b'
+- größer
+- "tab\t"
+lines: |+
+  one
+  two
+
+"#;
+
+    let yaml = featureops_flagfile::yaml_of_json(json).unwrap();
+    assert_eq!(yaml, expected);
+    assert_eq!(
+        featureops_flagfile::parse(&yaml),
+        featureops_flagfile::parse(json)
+    );
 }
 
 #[test]
@@ -596,7 +632,7 @@ fn a_rewrite_keeps_comments_with_their_entries_and_line_ends() {
     let wanted = json!({"ä": "x", "list": ["b", "c"], "text": "y", "new": 2});
     assert_eq!(rewritten(before, &wanted).unwrap(), after);
 
-    let of_windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let of_windows = |text: &str| text.replace('\n', "\r\n");
     assert_eq!(
         rewritten(&of_windows(before), &wanted).unwrap(),
         of_windows(after)

@@ -67,14 +67,12 @@ pub trait Segments {
     /// Whether the history keeps this attribute of every user who has it.
     fn keeps(&self, attribute: &str) -> bool;
     /// Whether it also did at the start. Otherwise early exposures may lack the attribute.
-    #[doc(hidden)]
     fn always_kept(&self, attribute: &str) -> bool {
         self.keeps(attribute)
     }
     /// Whether exposures since the start list this segment's members.
     fn was_recorded(&self, segment: &Segment) -> bool;
     /// Whether it has changed since the start, so that early exposures list its members under other conditions.
-    #[doc(hidden)]
     fn was_edited(&self, segment: &Segment) -> bool {
         !self.was_recorded(segment)
     }
@@ -105,7 +103,6 @@ impl Audience {
 
     /// # Errors
     /// Those of [`Self::new`], with their hints.
-    #[doc(hidden)]
     pub fn or_refusal(
         filter: &[Condition],
         excluded: &[String],
@@ -130,7 +127,6 @@ impl Audience {
     }
 
     /// This audience, less the users who did not have an event after their exposure.
-    #[doc(hidden)]
     #[must_use]
     pub fn activated_by(self, event: &str) -> Self {
         Self {
@@ -140,7 +136,6 @@ impl Audience {
     }
 
     /// This audience, less the users and events outside these dates.
-    #[doc(hidden)]
     #[must_use]
     pub fn within(self, dates: Dates) -> Self {
         Self { dates, ..self }
@@ -150,7 +145,6 @@ impl Audience {
     ///
     /// # Errors
     /// The segment does not exist, or it reads an attribute that the history does not have.
-    #[doc(hidden)]
     pub fn exclude(&mut self, key: &str, segments: &dyn Segments) -> Result<(), Refusal> {
         let members = segment(key, segments, 0)?;
         self.rules.push(Rule::Not(Box::new(members)));
@@ -159,7 +153,6 @@ impl Audience {
     }
 
     /// Whether it leaves out nobody but the experiment's own excluded segments.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_unfiltered(&self) -> bool {
         self.rules.len() == self.excluded.len()

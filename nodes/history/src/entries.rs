@@ -76,13 +76,11 @@ const RESTORED: &str = "the cluster was restored from a backup, which has nothin
 const OFF: &str = "the history was off";
 
 /// Whether the history took nothing during a gap, so that no load has lost rows to it.
-#[doc(hidden)]
 #[must_use]
 pub fn is_pause(gap: &history_part::Gap) -> bool {
     [RESTORED, OFF].contains(&gap.cause.as_str())
 }
 
-#[doc(hidden)]
 #[must_use]
 pub fn is_restore(gap: &history_part::Gap) -> bool {
     gap.cause == RESTORED
@@ -217,7 +215,7 @@ impl Tables<'_> {
             let id = log.ids.get(at).filter(|id| **id != 0);
             let receipt = log.receipts.get(at).copied().unwrap_or(0);
 
-            // Both kinds of load have these from feature level 7 on.
+            // The rows of both kinds of load have these, unless an early release stored them.
             let row_id = id
                 .filter(|_| receipt == 0 && (log.replacing_load != 0 || !log.contents.is_empty()));
             let anonymous = log.anonymous.get(at).copied().unwrap_or(0);

@@ -40,20 +40,11 @@ impl Erased {
         erasures.map(|(_, position)| *position).max()
     }
 
-    /// Adds the devices that a file of links names for the users in `asked`. They must all be known before any file is rewritten.
-    ///
-    /// # Errors
-    /// The file is damaged.
-    pub fn follow_links(&mut self, asked: &Self, links: Bytes) -> Result<()> {
-        self.add_linked(Some(asked), &File::open(links)?).map(drop)
-    }
-
     /// Adds the devices and earlier ids that a file of links names, and returns whether there were new ones.
     /// A chain can span files, so repeat all files until none adds an id, before any file is rewritten.
     ///
     /// # Errors
     /// The file is damaged.
-    #[doc(hidden)]
     pub fn follow_chains(&mut self, links: Bytes) -> Result<bool> {
         // An empty file stands for a lost one.
         if links.is_empty() {
@@ -102,7 +93,6 @@ impl Erased {
     }
 
     /// Each id with its environment, or empty for all, and the position of its erasure.
-    #[doc(hidden)]
     pub fn ids(&self) -> impl Iterator<Item = (u64, &str, u64)> {
         self.ids.iter().flat_map(|(id, erasures)| {
             erasures

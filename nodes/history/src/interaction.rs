@@ -1,6 +1,6 @@
 //! Breaks a query down by the variant that each user has in another experiment, and tests whether the effect differs.
 
-use featureops_decision::internal::result::test_interaction;
+use featureops_decision::result::interaction::test as test_interaction;
 use featureops_decision::sample_ratio::{ALPHA, same_shares};
 use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::{Interaction, InteractionTest, QueryNote, QueryRow};

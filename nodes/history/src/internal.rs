@@ -1,8 +1,8 @@
-//! The sums that judge experiments. Not a stable interface.
+//! The sums that judge experiments.
 
 pub mod export;
 
-use featureops_decision::internal::result::gap_text;
+use featureops_decision::result::coverage::gap_text;
 use featureops_proto::AGE_BIN_MINUTES;
 use featureops_proto::v1::{HistoryGap, MetricSums};
 use featureops_text::format::plural;

@@ -13,7 +13,6 @@
 pub mod audience;
 pub mod behavior;
 
-#[doc(hidden)]
 pub mod dates;
 pub mod entries;
 pub mod erase;
@@ -22,31 +21,25 @@ pub mod format;
 mod funnel;
 mod grouping;
 mod ids;
-#[doc(hidden)]
 pub mod interaction;
-#[doc(hidden)]
 pub mod internal;
 mod job;
 mod json;
-#[doc(hidden)]
 pub mod loads;
 mod measure;
 mod passes;
 pub mod plan;
 mod population;
 pub mod query;
-#[doc(hidden)]
 pub mod refusal;
-#[doc(hidden)]
 pub mod replaced;
-mod sample;
+pub mod sample;
 mod scan;
 mod selection;
 mod sorted;
 pub mod source;
 pub mod sql;
 mod table;
-#[doc(hidden)]
 pub mod tables;
 
 /// Errors are messages for the person who asked.

@@ -45,22 +45,16 @@ pub struct Subject {
     /// For a holdout: the first ship. Only users who met a shipped flag count, from that meeting. 0: all do.
     pub shipped_ms: i64,
     /// For a holdout: when each of the experiments shipped.
-    #[doc(hidden)]
     pub ships_ms: std::collections::BTreeMap<String, i64>,
     /// For a holdout: its experiments that are left out, because they randomize another kind of unit.
-    #[doc(hidden)]
     pub other_experiments: Vec<String>,
     /// Earlier events do not count. 0: all do.
-    #[doc(hidden)]
     pub since_ms: i64,
     /// Another system assigned the users.
-    #[doc(hidden)]
     pub is_external: bool,
     /// When enrollment closed.
-    #[doc(hidden)]
     pub last_enrollment_ms: Option<i64>,
     /// The loaded events whose rows may name both a user and a visitor, and so link them.
-    #[doc(hidden)]
     pub linking_events: Vec<String>,
     /// The weights follow the results.
     pub learns: bool,
@@ -84,7 +78,6 @@ pub struct Subject {
 
 impl Subject {
     /// People who are in no experiment. Their ids are linked by sign-ins, as in a holdout.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_people(
         environment: &str,
@@ -118,7 +111,6 @@ impl Subject {
     }
 
     /// Whether its units are only in the history, so that no ledger has applied sign-ins to them.
-    #[doc(hidden)]
     #[must_use]
     pub fn lacks_ledger(&self) -> bool {
         self.is_external || !self.holdout.is_empty()
@@ -248,10 +240,8 @@ pub struct MetricPlan {
     lower_is_better: bool,
     /// Up to when its events are known, if some of them arrive by loads.
     pub loaded_ms: Option<i64>,
-    #[doc(hidden)]
     pub coverage: Option<LoadCoverage>,
     /// Of the other tables that link ids.
-    #[doc(hidden)]
     pub link_gaps: Vec<LoadGap>,
     /// Users count as followed for so much less, because their latest rows may still change.
     settling_ms: i64,
@@ -380,7 +370,6 @@ impl MetricPlan {
     }
 
     /// Counts events until the end, unless the metric is about a later period, as retention is.
-    #[doc(hidden)]
     pub fn follow_to_the_end(&mut self) {
         if self.start_minutes() == 0 {
             self.measures
@@ -391,7 +380,6 @@ impl MetricPlan {
 
     /// Follows users only as far as rows have settled. Where all users count at once, later rows are left out too: in a window
     /// that lasts until the end, and in a guardrail that a pending row could trip.
-    #[doc(hidden)]
     pub fn wait_for_settled_rows(&mut self, is_guardrail: bool) {
         self.settling_ms = self
             .coverage
@@ -473,7 +461,6 @@ impl MetricPlan {
     }
 
     /// Whether its value is a share of users.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_rate(&self) -> bool {
         self.describe(false).form() == Form::Proportion

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use featureops_decision::internal::result;
+use featureops_decision::result::{self, past};
 use featureops_decision::sample_ratio::same_shares;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::words::FindingId;
@@ -17,7 +17,6 @@ use crate::figures::Figures;
 use crate::job::{Job, Purpose};
 use crate::plan::{Measure, MetricPlan, Plan};
 use crate::refusal::Refusal;
-pub use crate::sample::{Sample, SampledUser, sample};
 use crate::scan::Tally;
 use crate::selection::{ALL, Selection};
 use crate::source::Source;
@@ -52,7 +51,6 @@ pub fn run(source: &Source, plan: &Plan) -> Result<Answer> {
 
 /// # Errors
 /// Those of [`run`], with their hints.
-#[doc(hidden)]
 pub fn run_or_refusal(source: &Source, plan: &Plan) -> std::result::Result<Answer, Refusal> {
     let job = passes::run_one(source, Job::new(plan, Purpose::Query))?;
     Ok(answer_of(&job))
@@ -259,7 +257,7 @@ fn describe(measure: &Measure, tally: &Tally, result: &mut QueryResult) {
 
     let events = |count: u64| plural(count, "event");
     if let Some(piled) = tally.piled() {
-        say("events_before_exposure", 1, result::piled_text(piled));
+        say("events_before_exposure", 1, past::piled_text(piled));
     }
     if tally.events == 0 {
         say(
@@ -364,7 +362,7 @@ fn ledger_causes(tally: &Tally) -> impl Iterator<Item = String> {
         ),
         (
             tally.other_receipts,
-            "carried another experiment's receipt, which the ledger followed alone below feature level 10",
+            "carried another experiment's receipt, which hid them from the ledger before version 0.1.5",
         ),
     ];
     causes

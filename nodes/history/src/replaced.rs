@@ -263,7 +263,6 @@ impl Rows<'_> {
     ///
     /// # Errors
     /// A file cannot be read.
-    #[doc(hidden)]
     pub fn lacking(
         &self,
         source: &Source,

@@ -36,7 +36,6 @@ pub struct Sample {
     pub users: Vec<SampledUser>,
     pub is_ratio: bool,
     /// It holds one user in 2 to this power.
-    #[doc(hidden)]
     pub halvings: u32,
 }
 

@@ -119,7 +119,6 @@ impl Source {
     }
 
     /// Adds a file of events that only [`Self::each_with_older_links`] reads.
-    #[doc(hidden)]
     pub fn add_for_links(&mut self, part: &HistoryPart) {
         let known = self.entries.len();
         self.add_stored(part, Table::Events);
@@ -144,7 +143,6 @@ impl Source {
     }
 
     /// Makes the rows of committed replacing loads count, instead of those that they replace.
-    #[doc(hidden)]
     pub fn follow_loads(&mut self, loads: Replaced) {
         self.loads = loads;
     }
@@ -166,7 +164,6 @@ impl Source {
     }
 
     /// These users with their devices and earlier ids. A file of links that cannot be read becomes a gap.
-    #[doc(hidden)]
     #[must_use]
     pub fn linked_to(&self, asked: &Erased) -> Erased {
         let mut erased = asked.clone();

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use featureops_decision::internal::estimator::{Accumulator, quantile_cell};
-use featureops_decision::internal::result;
+use featureops_decision::estimator::{Accumulator, quantile_cell};
+use featureops_decision::result;
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{MetricCell, MetricSums, QueryRow, ResultMetric, SumsCell, SumsGroup};
 

@@ -98,7 +98,3 @@ fn memory_is_bounded() {
     a_file_with_many_names_is_erased_and_queried_in_one_pass();
     a_query_keeps_to_its_budget();
 }
-
-/// The signature in release ae71a2dc.
-const _: fn(&mut Erased, &Erased, bytes::Bytes) -> featureops_history::Result<()> =
-    Erased::follow_links;

@@ -6,20 +6,16 @@ use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use base64::Engine as _;
-use genai::adapter::AdapterKind;
-use genai::chat::{ChatMessage, ChatOptions, ChatRequest, JsonSpec, StopReason};
-use genai::resolver::{AuthData, Endpoint};
-use genai::{ModelIden, ServiceTarget, webc};
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 use crate::Error;
+use crate::chat::{self, Completion, Example};
 use crate::redact::redact;
 use crate::settings::{Provider, Settings};
 
 const MAX_CONCURRENT_CALLS: usize = 4;
 const RETRY_DELAYS_MS: [u64; 2] = [200, 800];
-const MAX_CHAT_BYTES: usize = 64 << 10;
 const MAX_REPLY_BYTES: usize = 8 << 20;
 /// Reasoning models spend thousands before they reply.
 const DEFAULT_MAX_TOKENS: u32 = 4_096;
@@ -29,12 +25,11 @@ const ANTHROPIC_VERSION: &str = "2023-06-01";
 /// Providers take up to two minutes for an image.
 const IMAGE_TIMEOUT: Duration = Duration::from_secs(150);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(3);
+const OTHER_PROTOCOL: &str =
+    "it does not follow the protocol that the operator chose in `llm.provider`";
 
-/// Boxed, so that callers do not compile genai's futures.
+/// Boxed, so that callers do not compile the HTTP client's futures.
 pub type Reply<'a, T> = Pin<Box<dyn Future<Output = Result<T, Error>> + Send + 'a>>;
-
-/// A request and its right reply.
-type Example = (&'static str, &'static str);
 
 #[derive(Debug, Clone)]
 pub struct Prompt {
@@ -42,7 +37,7 @@ pub struct Prompt {
     pub system: String,
     /// All other text that users wrote.
     pub user: String,
-    /// JSON Schema of an object. OpenAI requires every property to be listed in `required`.
+    /// JSON Schema of an object. Providers require each object to list every property in `required`, and to allow no others.
     pub schema: Value,
     pub max_tokens: u32,
 }
@@ -89,26 +84,10 @@ impl Llm {
         !self.settings.image_model.is_empty()
     }
 
-    /// Returns the JSON object that the model replied with. It may not match the schema.
-    pub fn chat(&self, prompt: Prompt) -> Reply<'_, Value> {
-        Box::pin(async move {
-            self.complete(prompt, &[])
-                .await
-                .map_err(|fault| fault.error)
-        })
-    }
-
-    /// Like [`Self::chat`], but an error is a message that includes the provider's own reason.
-    pub fn chat_or_explain(
-        &self,
-        prompt: Prompt,
-    ) -> Pin<Box<dyn Future<Output = Result<Value, String>> + Send + '_>> {
-        self.chat_after(Vec::new(), prompt)
-    }
-
-    /// Like [`Self::chat_or_explain`], after examples that stand as earlier turns of the conversation.
-    #[doc(hidden)]
-    pub fn chat_after(
+    /// Returns the JSON object that the model replied with, which may not match the schema.
+    ///
+    /// The examples stand as earlier turns of the conversation. An error includes the provider's own reason.
+    pub fn chat(
         &self,
         examples: Vec<Example>,
         prompt: Prompt,
@@ -130,7 +109,6 @@ impl Llm {
     }
 
     /// The longest time that one call to a configured model may take.
-    #[doc(hidden)]
     pub fn longest_call(&self) -> Duration {
         if self.has_images() {
             self.settings.timeout.max(IMAGE_TIMEOUT)
@@ -165,13 +143,12 @@ impl Llm {
             _ => 0,
         };
         self.refusal.store(refusal, Ordering::Relaxed);
-        completion?.into_object()
+        Ok(completion?.into_object()?)
     }
 
     /// Checks the chat model without a paid call, and returns its name.
     ///
     /// It asks for the list of models. Some servers have none, and some keys may not read it, so only a refused key fails.
-    #[doc(hidden)]
     pub fn check(&self) -> Reply<'_, String> {
         Box::pin(async move {
             let url = format!("{}models", self.settings.base_url());
@@ -198,79 +175,41 @@ impl Llm {
         is_constrained: bool,
     ) -> Result<Completion, Fault> {
         let (model, chosen) = self.settings.chat_model();
-        let mut target = self.target(model, "llm.model")?;
+        if model.is_empty() {
+            return Err(Error::NotConfigured("llm.model").into());
+        }
         let max_tokens = chosen
             .max_tokens
             .unwrap_or_else(|| prompt.max_tokens.max(DEFAULT_MAX_TOKENS));
 
-        let user = self.redact(&prompt.user);
         let mut system = self.redact(&prompt.system);
-        let mut options = ChatOptions::default().with_capture_raw_body(true);
-        if is_constrained {
-            options = options.with_response_format(JsonSpec::new("reply", prompt.schema.clone()));
-        } else {
+        if !is_constrained {
             system += &format!(
                 "\nReply only with JSON that matches this schema: {}",
                 prompt.schema
             );
         }
+        let request = chat::Request {
+            model,
+            system: &system,
+            examples,
+            user: &self.redact(&prompt.user),
+            schema: is_constrained.then_some(&prompt.schema),
+            effort: chosen.effort,
+            max_tokens,
+        };
 
-        match (self.settings.provider, chosen.effort) {
-            // genai turns an effort into a thinking budget, which Anthropic's newer models refuse.
-            (Provider::Anthropic, Some(effort)) => {
-                let format = json!({"type": "json_schema", "schema": prompt.schema});
-                let output = if is_constrained {
-                    json!({"effort": effort, "format": format})
-                } else {
-                    json!({"effort": effort})
-                };
-                let turns = examples
-                    .iter()
-                    .flat_map(|(request, reply)| [("user", *request), ("assistant", *reply)]);
-                let messages: Vec<Value> = turns
-                    .chain([("user", user.as_str())])
-                    .map(|(role, content)| json!({"role": role, "content": content}))
-                    .collect();
-                let body = json!({
-                    "model": model,
-                    "max_tokens": max_tokens,
-                    "system": system,
-                    "messages": messages,
-                    "output_config": output,
-                });
-
-                return Completion::of_anthropic(&self.post_once("messages", &body).await?);
+        let completion = match self.settings.provider {
+            Provider::Anthropic => {
+                let response = self.post_once("messages", &request.for_anthropic()).await?;
+                Completion::of_anthropic(&response)
             }
-            (Provider::Anthropic, None) => options = options.with_max_tokens(max_tokens),
-            (Provider::OpenAi | Provider::Ollama, effort) => {
-                // genai would read a name's ending, such as `-medium`, as a reasoning effort and cut it off.
-                target.model = ModelIden::new(AdapterKind::OpenAI, "chat");
-
-                let mut fields = serde_json::Map::from_iter([
-                    ("model".to_owned(), json!(model)),
-                    (self.settings.limit_field().to_owned(), json!(max_tokens)),
-                ]);
-                fields.extend(effort.map(|effort| ("reasoning_effort".to_owned(), json!(effort))));
-                options = options.with_extra_body(fields.into());
+            Provider::OpenAi | Provider::Ollama => {
+                let body = request.for_openai(self.settings.limit_field());
+                Completion::of_openai(&self.post_once("chat/completions", &body).await?)
             }
-        }
-
-        let client = genai::Client::builder().with_reqwest(self.http()?).build();
-        let turns = examples.iter().flat_map(|(request, reply)| {
-            [ChatMessage::user(*request), ChatMessage::assistant(*reply)]
-        });
-        let request =
-            ChatRequest::new(turns.chain([ChatMessage::user(user)]).collect()).with_system(system);
-        let response = client
-            .exec_chat(target, request, Some(&options))
-            .await
-            .map_err(classify)?;
-
-        Ok(Completion {
-            text: response.first_text().unwrap_or_default().to_owned(),
-            ran_out_of_tokens: matches!(response.stop_reason, Some(StopReason::MaxTokens(_))),
-            body: response.captured_raw_body.unwrap_or_default(),
-        })
+        };
+        Ok(completion.ok_or(Error::Malformed(OTHER_PROTOCOL))?)
     }
 
     /// Returns one finite vector per text, in order and all of one length.
@@ -289,9 +228,7 @@ impl Llm {
                     let batch: Vec<String> = batch.iter().map(|text| self.redact(text)).collect();
                     let body = json!({"model": self.settings.embedding_model, "input": batch});
                     let reply = self.post("embeddings", &body).await?;
-                    vectors.extend(decode_vectors(&reply).ok_or(Error::Malformed(
-                        "it does not follow the protocol that the operator chose in `llm.provider`",
-                    ))?);
+                    vectors.extend(decode_vectors(&reply).ok_or(Error::Malformed(OTHER_PROTOCOL))?);
                 }
 
                 let length = vectors.first().map_or(1, Vec::len).max(1);
@@ -391,22 +328,6 @@ impl Llm {
         redact(text, &self.settings.api_key.0)
     }
 
-    fn target(&self, model: &str, setting: &'static str) -> Result<ServiceTarget, Error> {
-        if model.is_empty() {
-            return Err(Error::NotConfigured(setting));
-        }
-        let adapter = match self.settings.provider {
-            Provider::Anthropic => AdapterKind::Anthropic,
-            // genai's native Ollama adapter drops the schema, so use Ollama's OpenAI-compatible API.
-            Provider::OpenAi | Provider::Ollama => AdapterKind::OpenAI,
-        };
-        Ok(ServiceTarget {
-            endpoint: Endpoint::from_owned(self.settings.base_url()),
-            auth: AuthData::from_single(self.settings.api_key.0.as_str()),
-            model: ModelIden::new(adapter, model.to_owned()),
-        })
-    }
-
     fn http(&self) -> Result<reqwest::Client, Error> {
         let build = || {
             // Fails only if a provider is installed already.
@@ -415,68 +336,12 @@ impl Llm {
                 reason = "ring lacks post-quantum key exchange, but builds without CMake"
             )]
             let _ = tokio_rustls::rustls::crypto::ring::default_provider().install_default();
-            let builder = reqwest::Client::builder()
+            reqwest::Client::builder()
                 .redirect(reqwest::redirect::Policy::none())
-                .no_gzip();
-            builder
                 .build()
                 .map_err(|error| Error::Setup(error.to_string()))
         };
         self.http.get_or_init(build).clone()
-    }
-}
-
-/// A chat model's reply.
-struct Completion {
-    text: String,
-    ran_out_of_tokens: bool,
-    /// The provider's whole response.
-    body: Value,
-}
-
-impl Completion {
-    fn of_anthropic(response: &[u8]) -> Result<Self, Fault> {
-        let body: Value = serde_json::from_slice(response).map_err(|_| {
-            Error::Malformed(
-                "it does not follow the protocol that the operator chose in `llm.provider`",
-            )
-        })?;
-        let blocks = body
-            .get("content")
-            .and_then(Value::as_array)
-            .into_iter()
-            .flatten();
-
-        Ok(Self {
-            text: blocks
-                .filter_map(|block| block.get("text")?.as_str())
-                .collect(),
-            ran_out_of_tokens: body
-                .get("stop_reason")
-                .is_some_and(|reason| reason == "max_tokens"),
-            body,
-        })
-    }
-
-    fn into_object(self) -> Result<Value, Fault> {
-        let text_at = |path: &str| {
-            self.body
-                .pointer(path)
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-        };
-        let is_refused = !text_at("/choices/0/message/refusal").is_empty()
-            || text_at("/choices/0/finish_reason") == "content_filter"
-            || text_at("/stop_reason") == "refusal";
-
-        match json_object(&self.text) {
-            _ if is_refused => Err(Error::Malformed("the model refused the request").into()),
-            Err(_) if self.ran_out_of_tokens => Err(Error::Malformed(
-                "it ran out of tokens; an operator can allow more with `llm.model = \"NAME?max_tokens=32000\"`",
-            )
-            .into()),
-            object => Ok(object?),
-        }
     }
 }
 
@@ -545,49 +410,6 @@ async fn retry<T, F: Future<Output = Result<T, Fault>>>(
     call().await
 }
 
-/// genai's own messages quote prompts and replies, so only the kind of failure and the provider's message are kept.
-fn classify(error: genai::Error) -> Fault {
-    match error {
-        genai::Error::WebModelCall {
-            webc_error:
-                webc::Error::ResponseFailedStatus {
-                    status,
-                    body,
-                    headers,
-                },
-            ..
-        } => Fault::of_response(status, &headers, body.as_bytes()),
-        genai::Error::WebModelCall {
-            webc_error: webc::Error::Reqwest(_),
-            ..
-        } => Error::Unreachable.into(),
-        genai::Error::AdapterNotSupported { feature, .. } => {
-            Error::Setup(format!("this provider has no {feature}")).into()
-        }
-        _ => Error::Malformed(
-            "it does not follow the protocol that the operator chose in `llm.provider`",
-        )
-        .into(),
-    }
-}
-
-/// Servers that ignore the schema tend to wrap the object in a code fence, and some put the model's reasoning before it.
-fn json_object(text: &str) -> Result<Value, Error> {
-    if text.len() > MAX_CHAT_BYTES {
-        return Err(Error::Malformed("it is larger than 64 KiB"));
-    }
-    let is_reasoned = !text.trim_start().starts_with(['{', '`']);
-    let text = text
-        .split_once("</think>")
-        .filter(|_| is_reasoned)
-        .map_or(text, |(_, reply)| reply);
-    let text = text.trim().trim_start_matches("```json").trim_matches('`');
-    serde_json::from_str(text)
-        .ok()
-        .filter(Value::is_object)
-        .ok_or(Error::Malformed("it is not a JSON object"))
-}
-
 fn retry_after(headers: &reqwest::header::HeaderMap) -> Option<Duration> {
     let seconds: u32 = headers.get("retry-after")?.to_str().ok()?.parse().ok()?;
     Some(Duration::from_secs(seconds.into()))
@@ -636,6 +458,7 @@ fn decode_image(reply: &[u8]) -> Option<Image> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::chat::json_object;
 
     #[test]
     fn only_json_objects_and_raster_images_are_accepted() {

@@ -1,5 +1,6 @@
 //! Client for the language, embedding and image models that a node may be configured with.
 
+mod chat;
 mod client;
 mod redact;
 pub mod settings;

@@ -12,9 +12,6 @@ use crate::rpc::Node;
 use crate::tools::{Delivery, Handler, Tool};
 use crate::{Permissions, alone, catalogue, rpc};
 
-/// A node lists at most this many environments for its caller.
-const MAX_ENVIRONMENTS: usize = 100;
-
 pub fn field(reply: &Value, path: &str) -> Value {
     reply.pointer(path).cloned().unwrap_or_default()
 }
@@ -221,7 +218,7 @@ async fn about_environment(server: &Node) -> Option<String> {
         .ok()?;
     let known: Vec<String> = serde_json::from_value(field(&caller, "/environments")).ok()?;
     let near = nearest(id, known.iter().map(String::as_str));
-    (!known.contains(id) && known.len() < MAX_ENVIRONMENTS).then(|| unknown_environment(id, near))
+    (!known.contains(id)).then(|| unknown_environment(id, near))
 }
 
 /// Runs a tool with an agent's arguments, in the environment that they name.

@@ -4,11 +4,9 @@
 
 mod alone;
 mod calls;
-#[doc(hidden)]
 pub mod catalogue;
-#[doc(hidden)]
 pub mod lookups;
-mod rpc;
+pub mod rpc;
 mod shorten;
 mod tools;
 
@@ -68,7 +66,6 @@ impl Server {
 type CodeReader = fn(&Path, &str, Option<serde_json::Value>) -> Result<serde_json::Value, String>;
 
 /// A server with the tools that need further settings.
-#[doc(hidden)]
 #[derive(Clone)]
 pub struct Agent {
     server: Server,

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use crate::rpc::Node;
-pub use crate::rpc::Transport;
+use crate::rpc::{Node, Transport};
 use crate::tools::Tool;
 use crate::{Permissions, calls};
 
@@ -27,14 +26,12 @@ pub fn listing() -> String {
 }
 
 /// The tools with their arguments, on one line and without descriptions.
-#[doc(hidden)]
 #[must_use]
 pub fn short_listing() -> String {
     Vec::from_iter(Permissions::default().tools(false).map(Tool::call_form)).join(" ")
 }
 
 /// The tools' names.
-#[doc(hidden)]
 #[must_use]
 pub fn names() -> Vec<String> {
     let permissions = Permissions::default();

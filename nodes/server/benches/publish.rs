@@ -17,11 +17,11 @@ use std::alloc::{GlobalAlloc, Layout, System};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
+use featureops_core::publish::publisher::{Publisher, Source};
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{Entry, Initialize, ReceiptKey, SetFlag};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Flag, Principal, Rule, ValueType, principal, rule};
-use featureops_server::publish::publisher::{Publisher, Source};
 use featureops_state::{Effect, State};
 use parking_lot::Mutex;
 use prost::Message as _;

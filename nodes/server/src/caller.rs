@@ -96,10 +96,10 @@ impl Caller {
     }
 
     /// The whole API with this caller's rights. Only `Ask` has it.
-    pub(crate) fn api(&self) -> Option<featureops_mcp::lookups::Transport> {
+    pub(crate) fn api(&self) -> Option<featureops_mcp::rpc::Transport> {
         let front = self.extensions.get::<middleware::Front>()?.clone();
         let caller = self.clone();
-        Some(featureops_mcp::lookups::Transport(Arc::new(
+        Some(featureops_mcp::rpc::Transport(Arc::new(
             move |mut request| {
                 const PRINCIPAL: &str = "featureops-principal";
                 request.headers_mut().remove(PRINCIPAL);

@@ -24,12 +24,11 @@ use featureops_serving::transport::tls::peers;
 use featureops_serving::transport::{console, tls};
 use featureops_state::{MAX_ADDRESS_BYTES, MAX_MEMBERS};
 use featureops_text::nearest::nearest;
+use featureops_text::variables::{ENVIRONMENT_PREFIX, is_service_link, variable_of};
 use ipnet::IpNet;
 
 /// Default port of everything a node serves.
 pub const PORT: u16 = 7400;
-/// Prefix of a setting in the process environment.
-pub const ENVIRONMENT_PREFIX: &str = "FEATUREOPS_";
 /// Longest configuration file, in bytes.
 pub const FILE_BYTES_MAX: usize = 1 << 20;
 
@@ -321,7 +320,7 @@ pub const KEYS: &[Key] = keys! {
         => tls.client_ca = file;
     "plain_text", "true allows non-loopback addresses without TLS, for use behind a TLS proxy" => plain_text = settings::truth;
     "console.disabled", "true turns the web console off" => console.disabled = settings::truth;
-    "feature_level_max", "highest feature level this node supports; lower it to test an upgrade"
+    "feature_level_max", "highest feature level this node supports; lower it to hold back an upgrade's raise"
         => feature_level_max = level;
     "cors_origins", "browser origins allowed to evaluate flags and send events, e.g. https://shop.example; * allows \
      evaluation from any"
@@ -393,7 +392,7 @@ pub const KEYS: &[Key] = keys! {
 };
 
 fn level(text: &str) -> Result<Option<u32>, String> {
-    whole(featureops_state::FIRST_FEATURE_LEVEL..=featureops_state::FEATURE_LEVEL)(text).map(Some)
+    whole(featureops_state::ROLLING_LEVEL..=featureops_state::FEATURE_LEVEL)(text).map(Some)
 }
 
 fn whole<T: FromStr + PartialOrd + fmt::Display>(
@@ -659,42 +658,6 @@ impl NodeConfig {
         };
 
         self.set("file", name, &text)
-    }
-}
-
-/// The environment variable of a setting: `limits.connections` is `FEATUREOPS_LIMITS_CONNECTIONS`.
-#[must_use]
-pub fn variable_of(name: &str) -> String {
-    format!(
-        "{ENVIRONMENT_PREFIX}{}",
-        name.replace('.', "_").to_uppercase()
-    )
-}
-
-/// Whether an environment variable is a setting of a node.
-#[must_use]
-pub fn is_variable(name: &str) -> bool {
-    KEYS.iter().any(|key| variable_of(key.name) == name)
-}
-
-/// Whether Kubernetes sets this variable for a Service named `featureops` or `featureops-...`.
-/// A bare `..._PORT` counts only with a URL as its value, so `FEATUREOPS_PORT=8080` is still reported.
-#[must_use]
-pub fn is_service_link(name: &str, value: &str) -> bool {
-    match name.split('_').collect::<Vec<_>>().as_slice() {
-        [.., "SERVICE", "HOST" | "PORT"] => true,
-        [.., "PORT", port, "TCP" | "UDP" | "SCTP"]
-        | [
-            ..,
-            "PORT",
-            port,
-            "TCP" | "UDP" | "SCTP",
-            "PROTO" | "PORT" | "ADDR",
-        ] if port.parse::<u16>().is_ok() => true,
-        [.., "PORT"] if matches!(value.split_once("://"), Some(("tcp" | "udp" | "sctp", _))) => {
-            true
-        }
-        _ => name.contains("_SERVICE_PORT_"),
     }
 }
 

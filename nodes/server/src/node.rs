@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!   start     unit key ── replica (log, state machine) ── identity, on first start ── publish ── owners ── listen
-//!   shutdown  not ready ── no new connections ── finish requests ── flush exposures ── owners ── replica, last sync
+//!   shutdown  not ready ── no new connections ── finish requests ── flush exposures ── owners ── snapshot ── last sync
 //! ```
 //!
 //! Time comes from the environment's clock and tokio's timers, randomness from its entropy, and connections
@@ -19,13 +19,12 @@ use featureops_automation::tasks::owners::{Bell, Owners};
 use featureops_automation::tasks::{placement, schedules};
 use featureops_cluster::environment::{BoxFuture, Listener};
 use featureops_cluster::{EffectSink, Environment, Health, JoinToken, Options, PeerListener};
-pub use featureops_core::StartError;
 use featureops_core::access::{Access, recovery};
 use featureops_core::observation::Observation;
 use featureops_core::replication::identity::{fetch_key, follow_key, give_identity, secret_of};
 use featureops_core::replication::replica::Replica;
 use featureops_core::replication::unit_key::{KeyFile, UnitKeyStore};
-use featureops_core::{Caches, Core, usage};
+use featureops_core::{Caches, Core, StartError, usage};
 use featureops_evaluation::UnitKey;
 use featureops_serving::fronts::Fronts;
 use featureops_serving::fronts::settings::Ports;
@@ -44,8 +43,9 @@ use tonic_health::server::HealthReporter;
 use crate::config::NodeConfig;
 use crate::observe::doctor;
 use crate::preflight::{self, Checked};
+use crate::routes;
 use crate::services::cluster::follow_members;
-use crate::transport::http;
+use crate::upgrade;
 
 /// How long a drain waits for implied exposures.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
@@ -265,8 +265,8 @@ impl Node {
             flagd_addresses,
         } = sockets;
         let health = HealthReporter::new();
-        http::set_serving(&health, doctor::is_ready(&host)).await;
-        let ways = match http::ways(&host, &health) {
+        routes::set_serving(&health, doctor::is_ready(&host)).await;
+        let ways = match routes::ways(&host, &health) {
             Ok(ways) => ways,
             Err(error) => {
                 host.owners.stop().await;
@@ -383,7 +383,7 @@ impl Node {
             ..
         } = self;
 
-        http::set_serving(&health, false).await;
+        routes::set_serving(&health, false).await;
         drain.send_replace(true);
         let served = async {
             for served in serving {
@@ -413,6 +413,7 @@ impl Node {
 
         host.owners.stop().await;
         drop(tasks);
+        upgrade::shut_down(&host.replica).await;
         host.replica.shutdown().await;
         tracing::info!("stopped");
     }
@@ -584,6 +585,7 @@ impl Arrival<'_> {
             }
         }
 
+        upgrade::start(replica).await?;
         let_in(environment, config, replica, self.access, self.on_loopback).await
     }
 }
@@ -635,8 +637,9 @@ fn spawn_listeners(
 fn own_tasks(host: &Arc<Host>, health: &HealthReporter) -> Vec<Task> {
     let mut tasks = connectors::tasks(host);
     tasks.extend(history::tasks(host));
-    tasks.push(history::internal::watch(host));
+    tasks.push(history::watch(host));
     tasks.push(telemetry::task(host));
+    tasks.push(upgrade::task(&host.replica));
     tasks.push(Task::with(
         "readiness",
         &(Arc::clone(host), health.clone()),
@@ -778,7 +781,7 @@ async fn follow_readiness(host: Arc<Host>, health: HealthReporter) {
         compare_with_peers(&host).await;
         let ready = doctor::is_ready(&host);
         if said.replace(ready) != Some(ready) {
-            http::set_serving(&health, ready).await;
+            routes::set_serving(&health, ready).await;
         }
         supervisor::sleep(READINESS_INTERVAL).await;
     }

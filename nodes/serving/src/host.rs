@@ -5,7 +5,6 @@ use std::sync::{Arc, OnceLock};
 
 use featureops_automation::Automation;
 use featureops_core::Core;
-pub use featureops_core::{AWAY, ReplicaFacts, Write};
 use tokio::sync::Semaphore;
 
 use crate::fronts::Fronts;

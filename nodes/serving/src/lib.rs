@@ -9,7 +9,6 @@ pub mod connectors;
 pub mod fronts;
 pub mod history;
 pub mod host;
-#[doc(hidden)]
 pub mod relay;
 pub mod services;
 pub mod spans;

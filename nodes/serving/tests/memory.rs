@@ -185,7 +185,7 @@ fn otlp(excess: &mut Excess, dice: &mut Dice) {
 fn kept_traces() {
     const BUDGET: usize = 2 << 20;
     let collector = Collector::default();
-    collector.set_limits(BUDGET, 10);
+    collector.set_trace_memory(BUDGET);
     let format = Format {
         signal: Signal::Traces,
         json: false,

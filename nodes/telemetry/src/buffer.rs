@@ -207,8 +207,6 @@ struct FlagLoss {
 pub struct Buffer {
     pub now_ms: i64,
     pub period_ms: i64,
-    /// The cluster's feature level, if it is known.
-    pub level: Option<u32>,
     /// When each member of a limited group was last seen.
     slots: IdMap<IdMap<i64>>,
     /// The slots that flags share, by what they are for.
@@ -362,7 +360,7 @@ impl Buffer {
         labels: &dyn Fn() -> Vec<String>,
     ) -> Option<usize> {
         let rows = self.tables.0.get(address.table)?;
-        let max_series = rows.kind.max_series_at(self.level.unwrap_or(u32::MAX));
+        let max_series = rows.kind.max_series;
         let is_full = rows.by_environment.get(&address.environment) >= Some(&(2 * max_series));
         if is_full || !self.admit_series(address, max_series) {
             return None;

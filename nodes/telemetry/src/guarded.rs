@@ -25,10 +25,8 @@ use crate::{Bucket, Value};
 /// The kinds of stored sums that guardrails read.
 pub const GUARDED_KINDS: [&AggregateKind; 4] = [&SUMS, &BY_USER, &BLOCKS, &RANGES];
 /// The kinds of stored sums by route and by user.
-/// They are written only once all nodes support them, at feature level 6.
 pub const DETAILED_KINDS: [&AggregateKind; 3] = [&ROUTES, &LARGE_USERS, &USERS];
 /// The kinds of stored sums for logarithms of latency and for incomplete traces.
-/// They are written only once all nodes support them, at feature level 9.
 pub const TRACE_KINDS: [&AggregateKind; 2] = [&ROUTE_LOGS, &INCOMPLETE_TRACES];
 /// Shorter latencies count as this many milliseconds, so that each has a logarithm.
 const MIN_LATENCY_MS: f64 = 0.1;
@@ -188,7 +186,7 @@ impl Buffer {
         route: &'a Route,
     ) -> &'a Route {
         static MERGED: LazyLock<Route> = LazyLock::new(|| Route::new("", buffer::OTHER));
-        let limit = ROUTES.max_series_at(self.level.unwrap_or(u32::MAX)) / SERIES_PER_ROUTE;
+        let limit = ROUTES.max_series / SERIES_PER_ROUTE;
         let claim = Claim {
             owner: served.flag.id,
             cost: 1,

@@ -17,9 +17,9 @@ use crate::route_latencies::RouteLatencies;
 
 /// Users are counted in time slots. With the default period of a minute, a slot lasts five seconds.
 const SLOTS_PER_PERIOD: i64 = 12;
-/// Harmed users are counted over several recent spans of time, called windows.
-/// These are their lengths in slots: 15 seconds, and 1, 4, 16 and 60 minutes.
-const WINDOW_SLOTS: [i64; 5] = [3, 12, 48, 192, KEPT_SLOTS];
+/// Harm that began within this many slots is too fresh for the test of failures.
+const FRESH_SLOTS: i64 = 3;
+/// Harmed users are counted over spans of up to an hour.
 const KEPT_SLOTS: i64 = 60 * SLOTS_PER_PERIOD;
 /// For this many periods after a variant's share changes, slow requests are judged leniently, because the variant's
 /// caches may still be cold.
@@ -259,33 +259,19 @@ impl Counter {
 
         let spans = self.windows.since_each_slot(arm);
         let (newest_slot, ..) = spans.first()?;
-        let window = |slots: i64| {
-            spans
-                .iter()
-                .take_while(|(slot, ..)| *slot > newest_slot - slots)
-                .last()
-        };
 
-        // A fixed window dilutes harm that began inside it, so the prompt test tries every start.
-        if !self.test.is_prompt {
-            WINDOW_SLOTS
-                .into_iter()
-                .filter_map(window)
-                .find_map(evidence)?;
-        }
-
+        // A fixed window dilutes harm that began inside it, so every start is tried.
         // The shortest span with enough evidence lies within the harm, so its reading is not diluted.
         let of_any_harm = spans.iter().find(|span| evidence(span).is_some());
 
         // Failures need less evidence. But harm of the last seconds gets the rest in a moment, and a truer reading with it.
-        let [shortest_window, ..] = WINDOW_SLOTS;
         let of_failures = || {
             let span = spans
                 .iter()
                 .find(|span| passes(harmed::evidence_of_failures, span).is_some());
-            span.filter(|(slot, ..)| *slot <= newest_slot - shortest_window)
+            span.filter(|(slot, ..)| *slot <= newest_slot - FRESH_SLOTS)
         };
-        let seeks_failures = self.test.is_prompt && !self.reads_latency();
+        let seeks_failures = !self.reads_latency();
         let (slot, control, treated) =
             of_any_harm.or_else(|| seeks_failures.then(of_failures).flatten())?;
         Some(HarmedUsers {

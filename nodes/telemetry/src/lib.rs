@@ -29,18 +29,13 @@ mod wire;
 use std::hash::{DefaultHasher, Hash, Hasher as _};
 
 pub use buffer::{KINDS, Pending};
-#[doc(hidden)]
 pub use guarded::DETAILED_KINDS;
 pub use guarded::GUARDED_KINDS;
-#[doc(hidden)]
 pub use guarded::TRACE_KINDS;
 use parking_lot::Mutex;
-#[doc(hidden)]
 pub use services::SERVICE_KINDS;
 pub use session::{Catalog, Receipt, Scope};
-#[doc(hidden)]
 pub use traces::TracesKept;
-#[doc(hidden)]
 pub use traces::forwarding::{ForLeader, Joined, Rest};
 pub use wire::{Compression, Error, Format, MAX_REQUEST_BYTES, Signal};
 
@@ -100,15 +95,12 @@ impl Collector {
         }
     }
 
-    /// Sets the memory for traces, and the cluster's feature level. It waits for the request that is being decoded.
-    #[doc(hidden)]
-    pub fn set_limits(&self, trace_bytes: usize, level: u32) {
-        self.senders.lock().2.budget_bytes = trace_bytes;
-        self.buffer.lock().level = Some(level);
+    /// Sets the memory for traces. It waits for the request that is being decoded.
+    pub fn set_trace_memory(&self, bytes: usize) {
+        self.senders.lock().2.budget_bytes = bytes;
     }
 
     /// The traces in memory. It waits for the request that is being decoded.
-    #[doc(hidden)]
     #[must_use]
     pub fn traces_kept(&self) -> TracesKept {
         self.senders.lock().2.kept()
@@ -174,39 +166,27 @@ impl Collector {
     }
 
     /// Takes the sums by route and by user, in the order of [`DETAILED_KINDS`].
-    #[doc(hidden)]
     #[must_use]
     pub fn drain_detailed(&self) -> [Vec<Pending>; 3] {
         self.buffer.lock().drain(DETAILED_KINDS)
     }
 
     /// Takes the log latencies by route and the counts of incomplete traces, in the order of [`TRACE_KINDS`].
-    #[doc(hidden)]
     #[must_use]
     pub fn drain_traces(&self) -> [Vec<Pending>; 2] {
         self.buffer.lock().drain(TRACE_KINDS)
     }
 
     /// Takes the sums by service, the exceptions and the failed traces, in the order of [`SERVICE_KINDS`].
-    #[doc(hidden)]
     #[must_use]
     pub fn drain_services(&self) -> [Vec<Pending>; SERVICE_KINDS.len()] {
         self.buffer.lock().drain(SERVICE_KINDS)
     }
 
     /// Tests the guardrails whose variants have had a bad request since the last call.
-    #[doc(hidden)]
     #[must_use]
     pub fn take_harmed_users(&self, now_ms: i64) -> Vec<harmed_users::Finding> {
         self.buffer.lock().harmed_users.take_findings(now_ms)
-    }
-
-    /// Counts a request that was refused for its size. How many points it held is not known.
-    #[doc(hidden)]
-    pub fn count_oversized_batch(&self, environment: &str) {
-        self.buffer
-            .lock()
-            .count(environment, "oversized_batches", 1);
     }
 
     /// Counts points that were lost after they had been accepted.

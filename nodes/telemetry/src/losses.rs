@@ -32,19 +32,16 @@ impl Buffer {
 
 impl Collector {
     /// Reports data that guardrails would have read.
-    #[doc(hidden)]
     pub fn lose(&self, environment: &str, loss: Loss, affected: Affected<'_>, count: u64) {
         self.buffer.lock().lose(environment, loss, affected, count);
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn take_losses(&self) -> Tally {
         std::mem::take(&mut self.buffer.lock().losses)
     }
 
     /// Counts a request that was refused as a whole. How many points it held is not known.
-    #[doc(hidden)]
     pub fn count_batch(&self, environment: &str, result: &str) {
         self.buffer.lock().count(environment, result, 1);
     }

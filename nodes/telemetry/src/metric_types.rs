@@ -45,7 +45,6 @@ impl Learned {
 
 impl Collector {
     /// Adopts stored points of [`METRIC_TYPES`]. It waits for the request that is being decoded.
-    #[doc(hidden)]
     pub fn recall_types(&self, stored: &[Pending], now_ms: i64) {
         let mut senders = self.senders.lock();
         for point in stored {
@@ -65,7 +64,6 @@ impl Collector {
     }
 
     /// Takes the points of [`METRIC_TYPES`] that are to be stored. It waits for the request that is being decoded.
-    #[doc(hidden)]
     #[must_use]
     pub fn take_types(&self, now_ms: i64) -> Vec<Pending> {
         let mut senders = self.senders.lock();

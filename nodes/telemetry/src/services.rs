@@ -13,7 +13,7 @@ use crate::attributes::Attributes;
 use crate::buffer::{Buffer, OTHER};
 use crate::{clip, hash, status};
 
-/// The aggregates that need feature level 7 or a later one.
+/// The kinds of stored sums by service.
 pub const SERVICE_KINDS: [&AggregateKind; 6] = [
     &SERVICES,
     &SERVICE_HISTORY,

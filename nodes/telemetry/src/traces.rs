@@ -57,7 +57,6 @@ pub struct Place {
 }
 
 /// The traces in a node's memory.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy)]
 #[non_exhaustive]
 pub struct TracesKept {

@@ -1,6 +1,6 @@
 //! The RPCs that commands in both crates of the command line make.
 
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_proto::Collection::{Experiments, Flags, Metrics};
 use featureops_proto::v1;
 use featureops_text::format::key_of;

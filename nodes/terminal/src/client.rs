@@ -11,7 +11,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use featureops_core::replication::freshness::STALE;
+use featureops_proto::STALE_HEADER;
+use featureops_proto::internal::backoff::{Backoff, jittered};
 use featureops_text::internal::consequences::{CONFIRM, CONFIRM_DESTRUCTIVE, UNCONFIRMED};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
@@ -28,7 +29,7 @@ use super::surroundings;
 
 /// Attempts of one request, the first included.
 const MAX_ATTEMPTS: u32 = 5;
-const FIRST_BACKOFF: Duration = Duration::from_millis(100);
+const RETRY: Backoff = Backoff::new(Duration::from_millis(100), Duration::MAX);
 /// A refusal that took so long is not asked for again.
 const WAITED: Duration = Duration::from_secs(2);
 /// How long to wait beyond the deadline the server was given: its answer at the last moment still arrives.
@@ -98,14 +99,12 @@ impl Client {
     }
 
     /// The warnings that this command has printed about its writes.
-    #[doc(hidden)]
     #[must_use]
     pub const fn warnings(&self) -> &Warnings {
         &self.warnings
     }
 
     /// Whether the command has reached a node.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_answered(&self) -> bool {
         self.has_answered.load(Ordering::Relaxed)
@@ -121,7 +120,6 @@ impl Client {
     }
 
     /// This client, for a request that may take longer.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_timeout(&self, timeout: Duration) -> Self {
         Self {
@@ -140,14 +138,12 @@ impl Client {
     }
 
     /// Each server's URL and channel.
-    #[doc(hidden)]
     pub fn channels(&self) -> Result<Vec<(String, Channel)>, Failure> {
         self.channel()
             .map(|_| self.servers.all().cloned().collect())
     }
 
     /// Chooses among several servers, unless that has been done, and returns the URL in use.
-    #[doc(hidden)]
     pub async fn server(&self) -> &str {
         Box::pin(self.servers.choose(|| self.request(Default::default()))).await;
         &self.servers.current().0
@@ -280,7 +276,7 @@ impl Client {
         let mut asks = is_write && self.asks && consequences::has_person();
         let mut deadline = tokio::time::Instant::now() + self.timeout;
         let mut may_have_arrived = false;
-        let mut backoff = FIRST_BACKOFF;
+        let mut backoff = RETRY;
         let mut attempt = 1;
         loop {
             self.server().await;
@@ -338,17 +334,19 @@ impl Client {
             let has_waited = nothing_written(&status)
                 && began.elapsed() >= WAITED
                 && self.servers.all().count() == 1;
+            let wait = backoff.next_wait();
             let more = attempt < MAX_ATTEMPTS
                 && !has_waited
                 && can_repeat(&status)
-                && tokio::time::Instant::now() + backoff < deadline;
+                && tokio::time::Instant::now() + wait < deadline;
 
             if !more {
                 return Err(self.failure(intent, &status, may_have_arrived));
             }
             self.servers.leave();
-            tokio::time::sleep(jittered(backoff)).await;
-            backoff = backoff.saturating_mul(2);
+            // Without randomness, use three quarters of the wait.
+            let random = entropy().map_or(512, |bytes| u128::from_le_bytes(bytes) as u64);
+            tokio::time::sleep(jittered(wait, random)).await;
             attempt += 1;
         }
     }
@@ -372,8 +370,7 @@ impl Client {
 
     /// Says once, beside the result, that the node which gave it does not know what is current.
     fn warn_if_stale(&self, metadata: &MetadataMap) {
-        if metadata.contains_key(STALE.0.as_str()) && !self.has_warned.swap(true, Ordering::Relaxed)
-        {
+        if metadata.contains_key(STALE_HEADER) && !self.has_warned.swap(true, Ordering::Relaxed) {
             progress(
                 "warning: this node may be missing recent changes; try another node, or run featureops \
                  doctor",
@@ -588,14 +585,6 @@ fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'st
     std::iter::successors(std::error::Error::source(status), |&error| error.source())
 }
 
-/// Half to all of the wait, so that many callers do not return together.
-fn jittered(backoff: Duration) -> Duration {
-    let random = entropy().map_or(0.5, |bytes| {
-        f64::from(bytes.first().copied().unwrap_or(128)) / 255.0
-    });
-    backoff.mul_f64(0.5 + random / 2.0)
-}
-
 /// Sixteen bytes from the operating system.
 fn entropy() -> Result<[u8; 16], Failure> {
     let mut bytes = [0_u8; 16];
@@ -612,7 +601,7 @@ pub fn new_request_id() -> Result<String, Failure> {
 
 #[cfg(test)]
 mod tests {
-    use featureops_api::internal::unary;
+    use featureops_api::unary;
     use featureops_proto::v1;
 
     use super::*;

@@ -88,7 +88,6 @@ impl Failure {
     }
 
     /// The command is not allowed in the current state, or a check failed.
-    #[doc(hidden)]
     pub fn refused(message: impl Into<String>) -> Self {
         Self::new(Exit::Refused, message)
     }

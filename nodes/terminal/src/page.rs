@@ -5,6 +5,8 @@
 
 use std::fmt::Write as _;
 
+use unicode_width::UnicodeWidthStr as _;
+
 /// How a piece of text is meant; a colour only ever repeats what the words say.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Tone {
@@ -162,7 +164,6 @@ impl Page {
     }
 
     /// As [`Page::facts`], for any number of them.
-    #[doc(hidden)]
     pub fn listed_facts(&mut self, facts: Vec<(&str, String)>) {
         let width = facts
             .iter()
@@ -203,15 +204,12 @@ impl Page {
                 .for_each(|cell| cut(&mut cell.text));
         }
 
-        let mut widths: Vec<usize> = headings
-            .iter()
-            .map(|heading| heading.chars().count())
-            .collect();
+        let mut widths: Vec<usize> = headings.iter().map(|heading| heading.width()).collect();
 
         let mut right: Vec<bool> = vec![false; headings.len()];
         for row in &rows {
             for ((width, right), cell) in widths.iter_mut().zip(&mut right).zip(row) {
-                *width = (*width).max(cell.text.chars().count());
+                *width = (*width).max(cell.text.width());
                 *right |= cell.right;
             }
         }
@@ -229,7 +227,6 @@ impl Page {
     }
 
     /// A table with a row for each item, or `none`. `row` gives each cell with its column's heading.
-    #[doc(hidden)]
     pub fn list<T, const N: usize>(
         &mut self,
         items: impl IntoIterator<Item = T>,
@@ -242,7 +239,6 @@ impl Page {
     }
 
     /// A [`Page::list`] under a heading. Without items, neither is shown.
-    #[doc(hidden)]
     pub fn list_under<T, const N: usize>(
         &mut self,
         heading: &str,
@@ -257,7 +253,6 @@ impl Page {
     }
 
     /// Lines under a heading. Without lines, neither is shown.
-    #[doc(hidden)]
     pub fn section(
         &mut self,
         heading: &str,
@@ -271,7 +266,6 @@ impl Page {
         }
     }
 
-    #[doc(hidden)]
     pub fn lines(&mut self, tone: Tone, lines: impl IntoIterator<Item: AsRef<str>>) {
         lines.into_iter().for_each(|line| self.line(tone, line));
     }
@@ -280,7 +274,7 @@ impl Page {
         let mut line = String::new();
         let last = cells.len().saturating_sub(1);
         for (place, (cell, width)) in cells.iter().zip(widths).enumerate() {
-            let space = " ".repeat(width.saturating_sub(cell.text.chars().count()));
+            let space = " ".repeat(width.saturating_sub(cell.text.width()));
             let painted = self.paint(cell.tone, &cell.text);
             match (cell.right, place == last) {
                 (true, _) => {
@@ -319,6 +313,18 @@ mod tests {
         assert_eq!(
             page.into_text(),
             "ARM       UNITS\ncontrol  44,700\ngrößer        9\n"
+        );
+    }
+
+    #[test]
+    fn columns_align_by_the_width_on_a_terminal() {
+        let mut page = Page::new(false);
+        let cities = ["東京都", "Zu\u{308}rich", "🚀"];
+        let rows = cities.map(|city| vec![city.into(), Cell::number("1")]);
+        page.table(&["都市", "N"], rows.into(), "");
+        assert_eq!(
+            page.into_text(),
+            "都市    N\n東京都  1\nZu\u{308}rich  1\n🚀      1\n"
         );
     }
 

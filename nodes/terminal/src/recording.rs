@@ -49,7 +49,6 @@ impl Recording {
     }
 
     /// Keeps a command's warnings for the request's author and its reviewer.
-    #[doc(hidden)]
     pub fn warn(&self, warnings: impl IntoIterator<Item = String>) {
         self.warnings
             .lock()
@@ -57,7 +56,6 @@ impl Recording {
             .extend(warnings);
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn take_warnings(&self) -> Vec<String> {
         std::mem::take(&mut self.warnings.lock().unwrap_or_else(PoisonError::into_inner))
@@ -71,7 +69,6 @@ impl Recording {
 
 impl Client {
     /// This client for a read that needs the channel, which is withheld while a change is recorded.
-    #[doc(hidden)]
     #[must_use]
     pub fn for_reading(mut self) -> Self {
         self.recording = None;

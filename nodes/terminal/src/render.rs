@@ -5,9 +5,9 @@
 
 use std::sync::OnceLock;
 
-use featureops_datafile::reading::{open, read_within};
+use featureops_datafile::reading::{open, text_within};
+use featureops_flagfile::yaml_of_json;
 use featureops_proto::internal::FullName;
-pub use featureops_text::format::*;
 use featureops_text::nearest::nearest;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
@@ -61,69 +61,14 @@ pub fn yaml<M: Named>(message: &M) -> Result<String, Failure> {
     yaml_text(&dynamic(message)?)
 }
 
-/// Words that YAML 1.1, which most tools still read, does not take for text: `on: ...` would be the key `true`.
-const YAML_1_1_WORDS: [&str; 10] = [
-    "on", "off", "yes", "no", "y", "n", "true", "false", "<<", "=",
-];
-
 /// Any value as YAML, which YAML 1.1 and 1.2 read alike; ends with a line's end.
 ///
 /// # Errors
 /// It cannot be written.
 pub fn yaml_text(value: &impl serde::Serialize) -> Result<String, Failure> {
-    let fault = |error: serde_yaml_ng::Error| Failure::internal(error.to_string());
-    let mut value = serde_yaml_ng::to_value(value).map_err(fault)?;
-    // The writer quotes what 1.2 would misread and cannot be told of more. So each word goes through it between marks, which
-    // stand nowhere else in the text, and the marks become quotes.
-    let mut mark = "Q".to_owned();
-    let plain = serde_yaml_ng::to_string(&value).map_err(fault)?;
-    while plain.contains(&mark) {
-        mark.push('Q');
-    }
-    mark_words(&mut value, &mark);
-    let mut text = serde_yaml_ng::to_string(&value)
-        .map_err(fault)?
-        .replace(&mark, "\"");
-    if !text.ends_with('\n') {
-        text.push('\n');
-    }
-    Ok(text)
-}
-
-/// Whether some YAML reader takes this text for a boolean, a number (`1_000`, `12:30`) or a date.
-fn needs_quotes(text: &str) -> bool {
-    let numeric = text
-        .trim_start_matches(['+', '-', '.'])
-        .starts_with(|character: char| character.is_ascii_digit())
-        && text
-            .chars()
-            .all(|character| character.is_ascii_hexdigit() || "_.:+- xXoOtTZ".contains(character));
-    // The writer quotes text with ": " by itself.
-    numeric && !text.contains(": ")
-        || YAML_1_1_WORDS
-            .iter()
-            .any(|word| text.eq_ignore_ascii_case(word))
-}
-
-fn mark_words(value: &mut serde_yaml_ng::Value, mark: &str) {
-    use serde_yaml_ng::Value as Yaml;
-    match value {
-        Yaml::String(text) if needs_quotes(text) => {
-            *text = format!("{mark}{text}{mark}");
-        }
-        Yaml::Sequence(items) => items.iter_mut().for_each(|item| mark_words(item, mark)),
-        Yaml::Mapping(fields) => {
-            *fields = std::mem::take(fields)
-                .into_iter()
-                .map(|(mut key, mut value)| {
-                    mark_words(&mut key, mark);
-                    mark_words(&mut value, mark);
-                    (key, value)
-                })
-                .collect();
-        }
-        _ => {}
-    }
+    let json =
+        serde_json::to_string(value).map_err(|error| Failure::internal(error.to_string()))?;
+    yaml_of_json(&json).map_err(|error| Failure::internal(error.to_string()))
 }
 
 /// Largest definition file.
@@ -146,14 +91,9 @@ pub fn read_text(path: &std::path::Path) -> Result<String, Failure> {
     read_text_within(path, MAX_FILE_BYTES)
 }
 
-/// Reads UTF-8, or the UTF-16 with a byte order mark that PowerShell's `>` writes.
+/// As [`read_text`], with another bound.
 pub fn read_text_within(path: &std::path::Path, bytes_max: u64) -> Result<String, Failure> {
-    let read = open(path)
-        .and_then(|source| read_within(source, bytes_max, "; split it"))
-        .and_then(|bytes| match encoding_rs::UTF_8.decode(&bytes) {
-            (text, _, false) => Ok(text.into_owned()),
-            _ => Err("is not UTF-8; save it with that encoding".to_owned()),
-        });
+    let read = open(path).and_then(|source| text_within(source, bytes_max, "; split it"));
     read.map_err(|message| Failure::usage(format!("{}: {message}", path.display())))
 }
 
@@ -237,7 +177,6 @@ pub fn parse_share(text: &str) -> Result<u32, String> {
 }
 
 /// Splits the `NAME=VALUE` given to `option`. `form` is what the error says it must look like.
-#[doc(hidden)]
 pub fn split_pair<'t>(
     option: &str,
     text: &'t str,
@@ -250,6 +189,7 @@ pub fn split_pair<'t>(
 #[cfg(test)]
 mod tests {
     use featureops_proto::v1;
+    use featureops_text::format::value_of_json;
 
     use super::*;
 

@@ -3,8 +3,8 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use featureops_api::internal::unary;
-use featureops_core::replication::freshness::STALE;
+use featureops_api::unary;
+use featureops_proto::STALE_HEADER;
 use featureops_proto::v1::GetCallerRequest;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request};
@@ -129,7 +129,7 @@ impl Servers {
         for (index, (_, channel)) in self.all().enumerate() {
             match tokio::time::timeout(PROBE_TIMEOUT, unary(channel.clone(), probe())).await {
                 Err(_) => slow = Some(index),
-                Ok(Ok(response)) if response.metadata().contains_key(STALE.0.as_str()) => {
+                Ok(Ok(response)) if response.metadata().contains_key(STALE_HEADER) => {
                     stale = Some(index)
                 }
                 Ok(Err(status))

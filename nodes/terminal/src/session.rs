@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_proto::internal::names;
 use featureops_proto::internal::{Rpc, WriteRpc};
 use featureops_proto::{Collection, Name, v1};
@@ -20,7 +20,6 @@ use super::settings::{Output, Settings};
 use super::surroundings::{is_terminal, stderr, stdout};
 
 /// Ends the output of every dry run.
-#[doc(hidden)]
 pub const DRY_RUN: &str = "dry run: nothing was written";
 
 /// One run of the program.
@@ -46,7 +45,7 @@ pub struct WriteArgs {
     #[command(flatten)]
     pub request: RequestArgs,
     /// Validate the request on the server without changing anything.
-    #[arg(long, alias = "validate-only")]
+    #[arg(long)]
     pub dry_run: bool,
 }
 
@@ -71,7 +70,6 @@ impl RequestArgs {
 }
 
 /// Sends a write with the request id and the dry run of a command's options.
-#[doc(hidden)]
 pub struct Writer<'a> {
     client: &'a Client,
     id: String,
@@ -114,7 +112,6 @@ impl Session {
     }
 
     /// Whether a page has said that the command is a dry run.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_shown_dry_run(&self) -> bool {
         self.has_shown_dry_run.load(Ordering::Relaxed)
@@ -129,7 +126,6 @@ impl Session {
     }
 
     /// A copy of this session whose writes warn of their consequences, but never wait for an answer.
-    #[doc(hidden)]
     #[must_use]
     pub fn without_questions(&self) -> Self {
         let mut session = self.clone();
@@ -138,7 +134,6 @@ impl Session {
     }
 
     /// A copy of this session whose requests get past a node that hangs, because they also go to other nodes.
-    #[doc(hidden)]
     #[must_use]
     pub fn urgent(&self) -> Self {
         Self {
@@ -165,13 +160,11 @@ impl Session {
     }
 
     /// Reads by the method that takes this request.
-    #[doc(hidden)]
     pub async fn read<R: Rpc + Default>(&self, request: R) -> Result<R::Response, Failure> {
         self.client.read(request, unary).await
     }
 
     /// Prepares the write that these options are for. Fails if their request id is not valid.
-    #[doc(hidden)]
     pub fn writer(&self, args: &WriteArgs) -> Result<Writer<'_>, Failure> {
         Ok(Writer {
             client: &self.client,
@@ -181,7 +174,6 @@ impl Session {
     }
 
     /// Writes under a new request id, for a command that has no options for it.
-    #[doc(hidden)]
     pub async fn write<R: WriteRpc + Default>(&self, request: R) -> Result<R::Response, Failure> {
         Writer {
             client: &self.client,
@@ -210,13 +202,11 @@ impl Session {
     }
 
     /// Prints the answer to a write, whose table form is one line that says what was done.
-    #[doc(hidden)]
     pub fn show_done<M: Named>(&self, message: &M, done: impl AsRef<str>) -> Result<(), Failure> {
         self.show(message, |page| page.line(Tone::Good, done))
     }
 
     /// Prints the answer to a write. `table` describes it, and a dry run says that nothing was written.
-    #[doc(hidden)]
     pub fn show_write<M: Named>(
         &self,
         message: &M,

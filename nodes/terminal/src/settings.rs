@@ -10,11 +10,9 @@ use clap::{Args, ValueEnum};
 use featureops_cluster::peer::is_loopback;
 use featureops_datafile::reading::text_within;
 use featureops_proto::internal::names;
-use featureops_server::config::{
-    ENVIRONMENT_PREFIX, KEYS as NODE_KEYS, is_service_link, is_variable,
-};
 use featureops_text::nearest::suggestion;
 use featureops_text::span::parse_span;
+use featureops_text::variables::{ENVIRONMENT_PREFIX, is_service_link, variable_of};
 
 use super::failure::Failure;
 use super::secrets::{Tls, Token};
@@ -170,21 +168,23 @@ const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 impl Settings {
     /// Resolves flags (with environment variables already behind them, by clap) over the file over the defaults.
+    /// `node_settings` names the settings of a node, whose variables may be set as well.
     ///
     /// # Errors
     /// When the file cannot be read or a value is not acceptable, naming the key.
-    pub fn resolve(args: &GlobalArgs) -> Result<Self, Failure> {
+    pub fn resolve(args: &GlobalArgs, node_settings: &[&str]) -> Result<Self, Failure> {
         if owns_process() {
-            check_variables(std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()))?;
+            let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+            check_variables(names, node_settings)?;
         }
-        Self::over_file(args)
+        Self::over_file(args, node_settings)
     }
 
-    fn over_file(args: &GlobalArgs) -> Result<Self, Failure> {
+    fn over_file(args: &GlobalArgs, node_settings: &[&str]) -> Result<Self, Failure> {
         let file = match &args.config {
-            Some(path) => read_file(path)?,
+            Some(path) => read_file(path, node_settings)?,
             None => match default_path().filter(|path| owns_process() && path.is_file()) {
-                Some(path) => read_file(&path)?,
+                Some(path) => read_file(&path, node_settings)?,
                 None => toml::Table::new(),
             },
         };
@@ -301,10 +301,16 @@ fn check_principal(principal: &str) -> Result<(), Failure> {
 }
 
 /// A variable with a slip in its name would leave the default in force: an agent would act as the local human.
-fn check_variables(names: impl Iterator<Item = String>) -> Result<(), Failure> {
+fn check_variables(
+    names: impl Iterator<Item = String>,
+    node_settings: &[&str],
+) -> Result<(), Failure> {
     for name in names.filter(|name| name.starts_with(ENVIRONMENT_PREFIX)) {
         let is_link = is_service_link(&name, &std::env::var(&name).unwrap_or_default());
-        if !VARIABLES.contains(&name.as_str()) && !is_variable(&name) && !is_link {
+        let is_of_node = node_settings
+            .iter()
+            .any(|setting| variable_of(setting) == name);
+        if !VARIABLES.contains(&name.as_str()) && !is_of_node && !is_link {
             let shown: String = name.chars().take(80).collect();
             return Err(Failure::usage(format!(
                 "environment variable '{shown}' is not known; {}",
@@ -354,11 +360,11 @@ fn default_path() -> Option<PathBuf> {
     Some(base.join("featureops").join("config.toml"))
 }
 
-fn read_file(path: &Path) -> Result<toml::Table, Failure> {
+fn read_file(path: &Path, node_settings: &[&str]) -> Result<toml::Table, Failure> {
     let fault =
         |message: String| Failure::usage(format!("configuration {}: {message}", path.display()));
     let text = read_bounded(path, MAX_FILE_BYTES).map_err(fault)?;
-    parse_file(&text).map_err(fault)
+    parse_file(&text, node_settings).map_err(fault)
 }
 
 /// A file's text, if it is within the bound.
@@ -373,15 +379,15 @@ pub fn read_bounded(path: &Path, bytes_max: u64) -> Result<String, String> {
     )
 }
 
-fn parse_file(text: &str) -> Result<toml::Table, String> {
+fn parse_file(text: &str, node_settings: &[&str]) -> Result<toml::Table, String> {
     let table: toml::Table = text
         .parse()
         .map_err(|error: toml::de::Error| error.to_string())?;
     for key in table.keys() {
         if !KEYS.contains(&key.as_str()) {
-            let hint = match NODE_KEYS
+            let hint = match node_settings
                 .iter()
-                .any(|setting| setting.name.split('.').next() == Some(key))
+                .any(|setting| setting.split('.').next() == Some(key))
             {
                 true => {
                     "it is a server setting; pass this file only to featureops serve".to_owned()
@@ -400,6 +406,8 @@ mod tests {
 
     use super::*;
 
+    const NODE_SETTINGS: [&str; 2] = ["listen", "limits.connections"];
+
     fn file(text: &str) -> tempfile::NamedTempFile {
         let mut file = tempfile::NamedTempFile::new().unwrap();
         file.write_all(text.as_bytes()).unwrap();
@@ -408,15 +416,18 @@ mod tests {
 
     fn resolve(text: &str, args: GlobalArgs) -> Result<Settings, Failure> {
         let file = file(text);
-        Settings::over_file(&GlobalArgs {
-            config: Some(file.path().to_owned()),
-            ..args
-        })
+        Settings::over_file(
+            &GlobalArgs {
+                config: Some(file.path().to_owned()),
+                ..args
+            },
+            &NODE_SETTINGS,
+        )
     }
 
     #[test]
     fn a_slip_in_a_variables_name_is_refused() {
-        let check = |name: &str| check_variables([name.to_owned()].into_iter());
+        let check = |name: &str| check_variables([name.to_owned()].into_iter(), &NODE_SETTINGS);
         for known in [
             "PATH",
             "FEATUREOPS_PRINCIPAL",
@@ -510,7 +521,7 @@ mod tests {
             config: Some("/dev/zero".into()),
             ..GlobalArgs::default()
         };
-        let failure = Settings::over_file(&args).unwrap_err();
+        let failure = Settings::over_file(&args, &NODE_SETTINGS).unwrap_err();
         assert!(
             failure.message.contains("is larger than"),
             "{}",

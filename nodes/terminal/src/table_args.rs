@@ -23,7 +23,7 @@ pub struct TableArgs {
     /// Numbers are written like 1,234.5.
     #[arg(long, conflicts_with = "decimal_comma", help_heading = "File format")]
     decimal_point: bool,
-    /// Text encoding, such as windows-1252 [default: detected].
+    /// Text encoding of a file without a byte order mark, such as windows-1252 [default: UTF-8].
     #[arg(long, value_name = "NAME", help_heading = "File format")]
     encoding: Option<String>,
     /// Worksheet of an xlsx file [default: the first that has the needed columns].
@@ -48,6 +48,7 @@ impl TableArgs {
                 .then_some(b',')
                 .or(self.decimal_point.then_some(b'.')),
             encoding: self.encoding.clone(),
+            has_encoding_option: true,
             sheet: self.sheet.clone(),
             ..Options::default()
         }

@@ -62,12 +62,7 @@ pub fn shell_word(text: &str) -> String {
 /// Basis points as a percentage: 2500 → `25%`.
 #[must_use]
 pub fn share_text(basis_points: u32) -> String {
-    let whole = basis_points / 100;
-    match basis_points % 100 {
-        0 => format!("{whole}%"),
-        part if part % 10 == 0 => format!("{whole}.{}%", part / 10),
-        part => format!("{whole}.{part:02}%"),
-    }
+    featureops_proto::internal::number::share(basis_points)
 }
 
 /// A percentage as basis points: 12.34 × 100 is 1233.9999…, and what is within a millionth of an integer was meant as one.
@@ -94,6 +89,35 @@ pub fn parse_fraction(text: &str) -> Result<f64, String> {
         .parse()
         .map_err(|_| "expected a fraction or a percentage, e.g. 0.05 or 5%")?;
     Ok(number / divisor)
+}
+
+/// How many decimals a number shows.
+#[derive(Debug, Clone, Copy)]
+pub enum Decimals {
+    Fixed(u8),
+    /// Trailing zeros are left out.
+    UpTo(u8),
+}
+
+/// A share of 1 as a percentage. Halves round away from zero: 0.125 with no decimals is `13%`.
+#[must_use]
+pub fn percent(share: f64, decimals: Decimals) -> String {
+    let (Decimals::Fixed(places) | Decimals::UpTo(places)) = decimals;
+    let scale = f64::from(10_u32.saturating_pow(places.into()));
+    let rounded = (share * (100.0 * scale)).round() / scale;
+
+    match decimals {
+        Decimals::Fixed(_) => format!("{rounded:.*}%", usize::from(places)),
+        Decimals::UpTo(_) => format!("{rounded}%"),
+    }
+}
+
+/// The text with its first letter in upper case.
+#[must_use]
+pub fn capitalized(text: &str) -> String {
+    let mut characters = text.chars();
+    let first = characters.next().into_iter().flat_map(char::to_uppercase);
+    first.chain(characters).collect()
 }
 
 /// A relative change as a signed percentage: 0.0123 → `+1.23%`; what rounds to nothing has no sign of less.
@@ -178,5 +202,14 @@ mod tests {
         assert_eq!(count_text(12_345_678), "12,345,678");
         assert_eq!(percent_text(-0.0123), "-1.23%");
         assert_eq!(percent_text(-0.000_01), "+0.00%");
+    }
+
+    #[test]
+    fn a_percentage_rounds_halves_away_from_zero() {
+        assert_eq!(percent(0.125, Decimals::Fixed(0)), "13%");
+        assert_eq!(percent(0.0625, Decimals::Fixed(1)), "6.3%");
+        assert_eq!(percent(0.05, Decimals::Fixed(1)), "5.0%");
+        assert_eq!(percent(0.05, Decimals::UpTo(2)), "5%");
+        assert_eq!(percent(1.0 / 3.0, Decimals::UpTo(2)), "33.33%");
     }
 }

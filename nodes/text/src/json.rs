@@ -101,7 +101,6 @@ fn is_long_id(token: &[u8], before: &[u8]) -> bool {
 }
 
 /// A context's JSON text with quotes around each long id, which a double would round.
-#[doc(hidden)]
 #[must_use]
 pub fn quote_long_ids(json: &[u8]) -> Cow<'_, [u8]> {
     let mut quoted = Vec::new();
@@ -143,7 +142,6 @@ pub fn quote_long_ids(json: &[u8]) -> Cow<'_, [u8]> {
 }
 
 /// Adds an attribute to a context. As in a rule, a dot in its name descends into an object.
-#[doc(hidden)]
 pub fn put_attribute(
     context: &mut serde_json::Map<String, serde_json::Value>,
     name: &str,
@@ -163,7 +161,6 @@ pub fn put_attribute(
 }
 
 /// A context that was already parsed, as a node reads its text: with each long id as text.
-#[doc(hidden)]
 #[must_use]
 pub fn context(mut fields: serde_json::Map<String, serde_json::Value>) -> Struct {
     fields.values_mut().for_each(keep_long_ids);

@@ -15,7 +15,6 @@ pub fn nearest<'a>(word: &str, known: impl IntoIterator<Item = &'a str>) -> Opti
 ///
 /// This is stricter than [`nearest`], because it doubts a name that may be right. Names of a series, such as `step-1` and
 /// `step-2` or `plan-a` and `plan-b`, are no slips of each other.
-#[doc(hidden)]
 #[must_use]
 pub fn misspelt<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     const MIN_LETTERS: usize = 4;

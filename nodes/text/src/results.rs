@@ -1,6 +1,5 @@
 //! The words for phases, and for the verdicts of messages that have no `result`.
 
-#[doc(hidden)]
 pub mod fallback;
 
 use featureops_proto::internal::words::VerdictWord;

@@ -15,7 +15,6 @@ use crate::span::moment_text;
 const MAX_BYTES: usize = 1024;
 
 /// How a replacement words a metric's key in `{0:metric}`, and a value in `{1:amount}`. That is a value of the metric in `{0}`.
-#[doc(hidden)]
 #[derive(Clone, Copy)]
 pub struct MetricWords<'a> {
     pub name: &'a dyn Fn(&str) -> String,
@@ -37,7 +36,6 @@ pub fn display(text: &str) -> String {
 }
 
 /// Like [`display`], with the names and units of metrics.
-#[doc(hidden)]
 #[must_use]
 pub fn display_with(text: &str, words: MetricWords<'_>) -> String {
     reword(text, words).unwrap_or_else(|| text.to_owned())
@@ -54,7 +52,6 @@ pub fn detail(text: &str) -> String {
 }
 
 /// How to follow a stored message on the command line.
-#[doc(hidden)]
 #[must_use]
 pub fn hint(text: &str) -> Option<String> {
     let (rule, values) = first_fit(text)?;

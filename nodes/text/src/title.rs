@@ -4,8 +4,8 @@ use featureops_evaluation::lint::{self, Audience, Qualifier, Serving};
 use featureops_proto::internal::flag::{definition, differing, off_variant, on_variant};
 use featureops_proto::v1::{Flag, ValueType};
 
-use crate::format::{key_of, plural};
-use crate::words::{self, percent};
+use crate::format::{Decimals::UpTo, key_of, percent, plural};
+use crate::words;
 
 /// Comparing the audiences of more rules would slow a write down.
 const MAX_RULES: usize = 20;
@@ -114,8 +114,8 @@ fn effect(key: &str, before: &Flag, after: &Flag) -> Option<String> {
     Some(match share {
         _ if share <= 0.0 => format!("Turn off {key} for {who}"),
         _ if share >= 1.0 => format!("Turn on {key} for {who}"),
-        _ if is_lowered => format!("Reduce {key} to {} of {who}", percent(share)),
-        _ => format!("Turn on {key} for {} of {who}", percent(share)),
+        _ if is_lowered => format!("Reduce {key} to {} of {who}", percent(share, UpTo(2))),
+        _ => format!("Turn on {key} for {} of {who}", percent(share, UpTo(2))),
     })
 }
 

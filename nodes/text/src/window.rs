@@ -10,8 +10,6 @@ use crate::span::span_text;
 
 /// A checklist warns of a longer experiment.
 const DAYS_MAX: f64 = 56.0;
-/// The first `rules_version` whose verdicts wait for the window.
-pub const WAITING_RULES: u32 = 3;
 
 /// `None` for a window as long as the experiment.
 #[must_use]
@@ -65,11 +63,10 @@ pub fn with_wait(
 
 /// Adds the wait for the primary metric's window to a checklist and its duration, unless the checklist already has it.
 pub fn add_wait(check: &mut ExperimentCheck, experiment: &Experiment, metric: &Metric) {
-    if experiment.rules_version < WAITING_RULES
-        || check
-            .points
-            .iter()
-            .any(|point| point.id == ChecklistPoint::Window)
+    if check
+        .points
+        .iter()
+        .any(|point| point.id == ChecklistPoint::Window)
     {
         return;
     }
@@ -173,13 +170,8 @@ mod tests {
             ..ExperimentCheck::default()
         };
 
-        let experiment = Experiment {
-            rules_version: WAITING_RULES,
-            ..Experiment::default()
-        };
-
         for _ in 0..2 {
-            add_wait(&mut check, &experiment, &Metric::default());
+            add_wait(&mut check, &Experiment::default(), &Metric::default());
         }
         assert_eq!(
             check.duration,

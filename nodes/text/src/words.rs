@@ -9,16 +9,10 @@ use featureops_proto::v1::{Condition, Flag, Rule, Segment};
 use prost_types::Timestamp;
 use prost_types::value::Kind;
 
-use crate::format::{plural, share_text, value_text};
+use crate::format::{Decimals::UpTo, percent, plural, share_text, value_text};
 use crate::span::{moment_text, span_text};
 
 pub const CODE_DEFAULT: &str = "the fallback value";
-
-/// A share of 1, to a hundredth of a percent.
-#[must_use]
-pub fn percent(share: f64) -> String {
-    format!("{}%", (share * 10_000.0).round() / 100.0)
-}
 
 #[must_use]
 pub fn basis_points(points: u32) -> String {
@@ -44,7 +38,7 @@ pub(crate) fn named_shares(shares: &Shares, name: &dyn Fn(&str) -> String) -> St
     let part = |(variant, share): (&String, &f64)| {
         format!(
             "{} {}",
-            percent(*share),
+            percent(*share, UpTo(2)),
             if variant.is_empty() {
                 CODE_DEFAULT.to_owned()
             } else {
@@ -200,7 +194,6 @@ pub fn conditions(conditions: &[Condition]) -> String {
 }
 
 /// Who is in a part of a flag's users. `None` for those who are in no other part.
-#[doc(hidden)]
 #[must_use]
 pub fn audience(part: &featureops_evaluation::lint::Part) -> Option<String> {
     const MAX_EXCEPTIONS: usize = 6;
@@ -268,7 +261,6 @@ pub fn rule(rule: &Rule) -> String {
 }
 
 /// The part of a definition that a line belongs to.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Part {
@@ -286,7 +278,6 @@ pub enum Part {
 }
 
 /// One line of a definition.
-#[doc(hidden)]
 #[derive(Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Line {
@@ -295,7 +286,6 @@ pub struct Line {
     pub value: String,
 }
 
-#[doc(hidden)]
 #[derive(Default)]
 #[non_exhaustive]
 pub struct Lines(pub Vec<Line>);
@@ -330,7 +320,6 @@ impl Lines {
 }
 
 /// Whether the rule has only the name that it got by itself, such as `rule-2`.
-#[doc(hidden)]
 #[must_use]
 pub fn is_unnamed(rule: &Rule) -> bool {
     let stem = rule
@@ -346,7 +335,6 @@ pub fn flag(flag: &Flag) -> String {
 }
 
 /// As [`flag`], but a rule that nobody has named goes by its position.
-#[doc(hidden)]
 #[must_use]
 pub fn numbered_flag(flag: &Flag) -> String {
     flag_lines(flag).text(|part| match part {
@@ -358,7 +346,6 @@ pub fn numbered_flag(flag: &Flag) -> String {
 }
 
 /// The lines of [`flag`].
-#[doc(hidden)]
 #[must_use]
 pub fn flag_lines(flag: &Flag) -> Lines {
     let mut lines = Lines::default();

@@ -1,19 +1,14 @@
-//! The commands that loop over files or measure speed. They are optimized; the rest of the command line is not.
-//!
-//! This crate is internal to the command line; its items may change in any release.
+//! The commands that loop over files. They are optimized; the rest of the command line is not.
 
 #![recursion_limit = "256"]
 
 pub mod analyze;
 pub mod bandit;
-pub mod bench;
 pub mod context_table;
-#[doc(hidden)]
 pub mod counts;
 pub mod detection;
 pub mod facts;
 pub mod impact_users;
-#[doc(hidden)]
 pub mod past_events;
 pub mod replay;
 pub mod segment_units;

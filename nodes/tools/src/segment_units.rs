@@ -10,7 +10,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Header, Options, Table};
 use featureops_evaluation::limits::MAX_UNIT_BYTES;
@@ -250,7 +250,6 @@ fn units(args: &UnitsArgs) -> Result<Units<'_>, Failure> {
 ///
 /// # Errors
 /// Names the file and the line.
-#[doc(hidden)]
 pub fn read_list(path: &std::path::Path) -> Result<Vec<String>, Failure> {
     let mut table = Table::open(
         path,

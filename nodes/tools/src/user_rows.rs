@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use featureops_datafile::{Options, Table};
-use featureops_decision::hygiene::Finding;
+use featureops_decision::finding::Finding;
 use featureops_text::format::{plural, shell_word};
 use xxhash_rust::xxh3::xxh3_64;
 

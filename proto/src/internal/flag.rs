@@ -158,16 +158,6 @@ pub fn fixed_variant(flag: &Flag) -> Option<&String> {
     flag.safe_variant.as_ref()
 }
 
-/// The flag for a relay. Relays of earlier releases serve the safe variant of every flag that is off.
-#[must_use]
-pub fn for_relays(mut flag: Flag) -> Flag {
-    if let Some(variant) = fixed_variant(&flag).cloned() {
-        flag.safe_variant = Some(variant);
-    }
-    flag.disabled_serves_off = false;
-    flag
-}
-
 /// Whether everyone gets one variant, because the flag is tripped or off. [`fixed_variant`] names it.
 #[must_use]
 pub const fn serves_safe(flag: &Flag) -> bool {

@@ -1,14 +1,16 @@
 //! What the crates of featureops share about the messages. Not a stable interface.
 
 pub mod audit;
+pub mod backoff;
+pub mod byte_order_mark;
 pub mod flag;
 pub mod ids;
-pub mod levels;
 pub mod names;
 pub mod number;
 pub mod operation;
 pub mod person;
 pub mod roles;
+pub mod rules_versions;
 pub mod stages;
 pub mod targeting;
 pub mod token;

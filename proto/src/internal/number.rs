@@ -11,6 +11,12 @@ pub fn lift(lift: f64) -> String {
     format!("{:+.places$}%", 100.0 * lift)
 }
 
+/// Basis points as an exact percentage, such as `12.5%`. The state machine stores this text, so it must not change.
+#[must_use]
+pub fn share(basis_points: u32) -> String {
+    format!("{}%", f64::from(basis_points) / 100.0)
+}
+
 /// With a comma after each thousand.
 #[must_use]
 pub fn count(number: u64) -> String {

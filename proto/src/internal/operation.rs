@@ -15,7 +15,6 @@ pub const NEW_LAYER_ETAG: &str = "l0";
 
 /// Calls a macro with each operation whose request type names its method: its variant, its request, the node's handler and its
 /// resource's name.
-#[doc(hidden)]
 #[macro_export]
 macro_rules! for_each_operation {
     ($then:ident) => {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::causes::Culprit;
 use crate::scenario::Scenario;
@@ -191,8 +191,8 @@ impl Case {
         Self {
             signal: pick(&mut rng, &SIGNALS),
             meanwhile: pick(&mut rng, &surroundings),
-            has_earlier_days: rng.gen_bool(0.5),
-            counts_evaluations: rng.gen_bool(0.5),
+            has_earlier_days: rng.random_bool(0.5),
+            counts_evaluations: rng.random_bool(0.5),
             ..Self::plain(
                 seed,
                 in_turn(seed, &[THIN, MEDIUM, THIN, MEDIUM, THIN, MEDIUM, HEAVY]),

@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use featureops_proto::v1::Incident;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -58,7 +58,7 @@ pub fn inject(case: &Case, request: &mut Request, rng: &mut StdRng) {
 
     if is_slowdown(case) {
         request.ms *= 3.0;
-    } else if rng.gen_bool(0.15) {
+    } else if rng.random_bool(0.15) {
         request.status = 500;
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::case::{Case, Fault, Harm, Onset, Signal, Victims};
 use crate::world::{JOB, Progress, Request, Service, World};
@@ -54,8 +54,8 @@ impl Injector {
             signal: case.signal,
             broken_route: world.draw_route(),
             p99_ms: world.usual_p99_ms(),
-            timing: rng.gen_range(0.0..1.0),
-            burst_minutes: rng.gen_range(5..10).into(),
+            timing: rng.random_range(0.0..1.0),
+            burst_minutes: rng.random_range(5..10).into(),
             shown: BTreeMap::new(),
             rng,
         })
@@ -133,7 +133,7 @@ impl Injector {
             shown.strength_this_minute += strength;
         }
 
-        let draw: f64 = self.rng.gen_range(0.0..1.0);
+        let draw: f64 = self.rng.random_range(0.0..1.0);
         match self.harm.fault {
             _ if self.signal == Signal::Query => {}
             Fault::Errors if draw < 0.1 * strength => request.status = 500,
@@ -144,8 +144,9 @@ impl Injector {
             }
             Fault::Latency => request.ms *= 1.0 + 2.0 * strength,
             Fault::Tail if draw < 0.02 * strength => {
-                request.ms =
-                    self.p99_ms * self.rng.gen_range(2.5..3.5) * world.slowdown(request, progress);
+                request.ms = self.p99_ms
+                    * self.rng.random_range(2.5..3.5)
+                    * world.slowdown(request, progress);
             }
             Fault::MissingData => request.is_lost = draw < strength,
             Fault::LostRequests => request.is_lost = draw < 0.2 * strength,

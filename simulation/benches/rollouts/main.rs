@@ -28,7 +28,6 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{Parser, ValueEnum};
-use featureops_guard::versions::Special;
 
 use crate::case::Case;
 use crate::node::Run;
@@ -76,12 +75,6 @@ struct Options {
     /// Only the cases whose description has all these words, such as Bursts,6/min
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
-    /// Leave out one of the guard's special rules, to see whether it is needed
-    #[arg(long, value_name = "RULE", value_parser = special_rule)]
-    without: Option<Special>,
-    /// Keep the nodes at an earlier feature level, to compare with that level's policy
-    #[arg(long)]
-    level: Option<u32>,
     /// Print the decisions of the runs that went wrong. Twice: of all runs
     #[arg(long, action = clap::ArgAction::Count)]
     explain: u8,
@@ -96,13 +89,6 @@ fn read_trace(path: &str) -> Result<Arc<Trace>, String> {
     Trace::read(Path::new(path))
         .map(Arc::new)
         .map_err(|error| error.to_string())
-}
-
-fn special_rule(name: &str) -> Result<Special, String> {
-    let found = Special::ALL.iter().find(|rule| format!("{rule:?}") == name);
-    found
-        .copied()
-        .ok_or_else(|| format!("the rules are {:?}", Special::ALL))
 }
 
 impl Options {
@@ -157,9 +143,6 @@ fn main() -> ExitCode {
         options.seed %= TUNING_SEEDS - QUICK_RUNS;
     }
 
-    if let Some(rule) = options.without {
-        featureops_server::guard::LEFT_OUT.get_or_init(|| rule);
-    }
     let mut gated = Vec::new();
     let mut scenarios = Vec::new();
     let mut incidents = Vec::new();
@@ -175,7 +158,7 @@ fn main() -> ExitCode {
                 .all(|wanted| case.describe().split(' ').any(|word| word == wanted))
         });
 
-        let runs = node::play_all(cases, options.threads, options.level);
+        let runs = node::play_all(cases, options.threads);
         options.explain(&runs);
         match part {
             _ if runs.is_empty() => {

@@ -181,7 +181,7 @@ impl Play<'_> {
     }
 }
 
-fn play(cases: Vec<Case>, level: Option<u32>) -> Vec<Run> {
+fn play(cases: Vec<Case>) -> Vec<Run> {
     let first = cases[0].clone();
     let history_seconds = match () {
         () if first.has_fixed_share => 180,
@@ -195,7 +195,6 @@ fn play(cases: Vec<Case>, level: Option<u32>) -> Vec<Run> {
     // Snapshots change no decision, and take an eighth of the time.
     let config = NodeConfig {
         snapshot_every_bytes: 1 << 30,
-        feature_level_max: level,
         ..NodeConfig::default()
     };
 
@@ -271,7 +270,7 @@ fn share_nodes(mut cases: Vec<Case>) -> Vec<Vec<Case>> {
 }
 
 /// Plays the cases on several threads. The outcomes do not depend on their number.
-pub fn play_all(cases: Vec<Case>, threads: usize, level: Option<u32>) -> Vec<Run> {
+pub fn play_all(cases: Vec<Case>, threads: usize) -> Vec<Run> {
     let waiting = Mutex::new(share_nodes(cases));
     let next_group = || {
         let mut waiting = waiting.lock();
@@ -287,7 +286,7 @@ pub fn play_all(cases: Vec<Case>, threads: usize, level: Option<u32>) -> Vec<Run
 
     let work = || {
         std::iter::from_fn(next_group)
-            .flat_map(|group| play(group, level))
+            .flat_map(play)
             .collect::<Vec<Run>>()
     };
 

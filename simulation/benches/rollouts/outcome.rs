@@ -1,8 +1,8 @@
 //! What became of a rollout, as its node's state shows it. Times are in seconds since its start.
 
+use featureops_automation::guard::rollout::stalled;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{Decision, GuardAction, GuardTurn, Incident, rollout};
-use featureops_server::guard::rollout::stalled;
 use featureops_state::State;
 
 use crate::export::FLAG;
@@ -97,7 +97,7 @@ impl Outcome {
             .take_while(|decision| decision.name != self.last_decision);
         for decision in new.collect::<Vec<_>>().into_iter().rev() {
             assert_eq!(
-                featureops_guard::policy::replay(decision).as_ref(),
+                featureops_guard::actions::replay::replay(decision).as_ref(),
                 Ok(decision),
                 "a decision replays"
             );

@@ -3,7 +3,7 @@
 use featureops_proto::v1::{LocalEvaluation, Outcome};
 use prost_types::Struct;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::case::Case;
 use crate::export::{FLAG, variant};
@@ -54,7 +54,7 @@ impl Shoppers {
             } else {
                 1.0
             };
-            if self.rng.gen_bool(CONVERSION_RATE * kept_buyers) {
+            if self.rng.random_bool(CONVERSION_RATE * kept_buyers) {
                 purchases.push(Outcome {
                     metric: REVENUE.into(),
                     unit: key,

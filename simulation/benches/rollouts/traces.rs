@@ -9,7 +9,7 @@ use std::path::Path;
 
 use csv::StringRecord;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 pub const DAY_MINUTES: i64 = 1_440;
 /// An outage is a quarter of an hour in which this share of the requests fails, or the median is this many times the usual.
@@ -56,7 +56,7 @@ fn latency_histogram(row: &StringRecord, rng: &mut StdRng) -> Parsed<Vec<Recorde
     for (ms, count) in counts.into_iter().flatten() {
         let ms = Some(ms.parse()?);
         requests.extend((0..count).map(|_| Recorded {
-            second: start + rng.gen_range(0..300),
+            second: start + rng.random_range(0..300),
             ms,
             ..Recorded::default()
         }));
@@ -70,8 +70,8 @@ fn error_rates(row: &StringRecord, rng: &mut StdRng) -> Parsed<Vec<Recorded>> {
     let total: f64 = row[1].parse()?;
     let bad: f64 = row[2].parse()?;
     let request = |_| Recorded {
-        second: start + rng.gen_range(0..60),
-        failed: rng.gen_bool((bad / total).min(1.0)),
+        second: start + rng.random_range(0..60),
+        failed: rng.random_bool((bad / total).min(1.0)),
         ..Recorded::default()
     };
     Ok((0..(60.0 * total).round() as usize).map(request).collect())
@@ -131,9 +131,9 @@ fn pet_shop(folder: &Path, rng: &mut StdRng) -> Parsed<Vec<Recorded>> {
 
             let failure_rate = 1.0 - value("availability", "Average")? / 100.0;
             requests.extend((0..value("requests", "Sum")? as usize).map(|_| Recorded {
-                second: start + rng.gen_range(0..300),
-                ms: Some(1e3 * interpolate(&quantiles, rng.gen_range(0.0..1.0))),
-                failed: rng.gen_bool(failure_rate),
+                second: start + rng.random_range(0..300),
+                ms: Some(1e3 * interpolate(&quantiles, rng.random_range(0.0..1.0))),
+                failed: rng.random_bool(failure_rate),
                 ..Recorded::default()
             }));
 
@@ -232,8 +232,9 @@ impl Trace {
 
     /// A minute with two days before it and one after it. Nobody releases to a service that has been idle for an hour.
     pub fn draw_start(&self, rng: &mut StdRng) -> i64 {
-        let mut starts =
-            std::iter::repeat_with(|| rng.gen_range(2 * DAY_MINUTES..self.minutes() - DAY_MINUTES));
+        let mut starts = std::iter::repeat_with(|| {
+            rng.random_range(2 * DAY_MINUTES..self.minutes() - DAY_MINUTES)
+        });
         starts
             .find(|start| self.requests(start - 60..*start) >= 60)
             .expect("the draws do not end")

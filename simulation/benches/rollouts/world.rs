@@ -8,8 +8,9 @@ use std::f64::consts::TAU;
 use std::ops::Range;
 
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
-use rand_distr::{Poisson, StandardNormal, WeightedAliasIndex};
+use rand::{RngExt as _, SeedableRng as _};
+use rand_distr::weighted::WeightedAliasIndex;
+use rand_distr::{Poisson, StandardNormal};
 
 use crate::case::{Case, Meanwhile, Replay};
 use crate::scenario::Scenario;
@@ -132,9 +133,9 @@ impl World {
             by_account,
             by_route: zipf(ROUTES),
             route_ms: (0..=JOB).map(usual_ms).collect(),
-            timing: rng.gen_range(0.0..1.0),
-            outage_minutes: rng.gen_range(5.0..30.0),
-            outage_failure_rate: rng.gen_range(0.1..0.5),
+            timing: rng.random_range(0.0..1.0),
+            outage_minutes: rng.random_range(5.0..30.0),
+            outage_failure_rate: rng.random_range(0.1..0.5),
             rng,
         }
     }
@@ -170,14 +171,14 @@ impl World {
             ..
         } = self.accounts[account];
 
-        let status = match self.rng.gen_range(0.0..1.0) {
+        let status = match self.rng.random_range(0.0..1.0) {
             draw if draw < failure_rate => 500,
             draw if draw < failure_rate + 0.02 => 403,
             _ => 200,
         };
 
         Request {
-            second: self.rng.gen_range(seconds.clone()),
+            second: self.rng.random_range(seconds.clone()),
             account,
             user_id: 0,
             customer_id: None,
@@ -316,7 +317,7 @@ impl World {
             }
             Meanwhile::FailingBot => {
                 for request in self.draw_requests(seconds, 0.05, Some(0)) {
-                    let status = if self.rng.gen_bool(0.5) { 500 } else { 200 };
+                    let status = if self.rng.random_bool(0.5) { 500 } else { 200 };
                     requests.push(Request {
                         account: BOT,
                         status,
@@ -340,14 +341,14 @@ impl World {
         let has_variant = request.is_on == Some(true);
         match self.case.scenario {
             Some(Scenario::NewRoute)
-                if has_variant && request.route != JOB && self.rng.gen_bool(0.05) =>
+                if has_variant && request.route != JOB && self.rng.random_bool(0.05) =>
             {
                 request.route = EXPORT_ROUTE;
                 request.service = Service::Web;
                 request.ms = 1_500.0 * log_normal(&mut self.rng, 0.5);
             }
             Some(Scenario::EndsOutage)
-                if !has_variant && request.second >= -180 && self.rng.gen_bool(0.25) =>
+                if !has_variant && request.second >= -180 && self.rng.random_bool(0.25) =>
             {
                 request.status = 500;
             }
@@ -370,7 +371,7 @@ impl World {
             request.customer_id = self.customer_id(request.account);
             request.is_on = progress.is_on.get(request.account).copied();
             request.ms *= self.slowdown(request, progress);
-            if shared_failure_rate > 0.0 && self.rng.gen_bool(shared_failure_rate) {
+            if shared_failure_rate > 0.0 && self.rng.random_bool(shared_failure_rate) {
                 request.status = 500;
             }
             self.apply_scenario(request);

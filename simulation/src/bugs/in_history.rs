@@ -7,10 +7,11 @@
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{self, Decision};
 
+use crate::bugs::kinds::{InjectedBug, Place};
 use crate::checks::bounds::is_explained;
 use crate::checks::tripped_at;
 use crate::history::{CommandOutcome, Commanded, Seen, Settled};
-use crate::plan::{InjectedBug, Place, Plan};
+use crate::plan::Plan;
 
 /// Injects the plan's bug into the history. Returns false if there is no suitable place.
 #[expect(clippy::too_many_lines, reason = "a table of all injected bugs")]

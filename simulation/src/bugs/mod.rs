@@ -1,7 +1,7 @@
 //! Bugs that a run injects on purpose, to prove that the checkers find them.
 
 pub mod in_disk;
-pub(crate) mod in_features;
+pub mod in_features;
 pub mod in_history;
 pub mod kinds;
 pub mod lost_sum;

@@ -12,7 +12,7 @@ use featureops_proto::log::{Entry, Reply, reply};
 use featureops_state::State;
 use prost::Message;
 
-use crate::plan::InjectedBug;
+use crate::bugs::kinds::InjectedBug;
 use crate::workload::ENVIRONMENT;
 
 /// Disables fencing by restamping decisions.

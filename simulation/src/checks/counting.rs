@@ -13,7 +13,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::internal::levels;
 use featureops_proto::v1::{self, Verdict};
 
 use super::Finding;
@@ -209,16 +208,8 @@ pub fn units(_: &Plan, seen: &Seen) -> Finding {
             });
             let by_arm: u64 = status.arms.iter().map(|arm| arm.units).sum();
 
-            // Under first-exposure counting, a user who saw two arms still counts once.
-            let once = status
-                .experiment
-                .as_ref()
-                .is_some_and(|found| found.rules_version >= levels::OPTIMIZER_RULES);
-
-            let both = status
-                .rows
-                .saturating_add(if once { 0 } else { status.crossed_units });
-            finding.case((status.rows..=both).contains(&by_arm) && status.exposed_units == status.rows, || {
+            // A user who saw two arms still counts once.
+            finding.case(by_arm == status.rows && status.exposed_units == status.rows, || {
                 format!(
                     "machine {machine} {experiment}: arms hold {by_arm} units, {} are shown, rows {}, crossed {}",
                     status.exposed_units, status.rows, status.crossed_units

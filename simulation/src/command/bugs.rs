@@ -2,9 +2,9 @@
 
 use std::io;
 
-use featureops_simulation::plan::{InjectedBug, Place};
+use featureops_simulation::bugs::in_features::FeatureBug;
+use featureops_simulation::bugs::kinds::{InjectedBug, Place};
 use featureops_simulation::workload::features;
-use featureops_simulation::workload::features::FeatureBug;
 
 use super::{child, live, side_by_side};
 use crate::{Kind, ambient};

@@ -8,10 +8,11 @@ use std::fmt;
 use featureops_proto::internal::audit::AuditAction;
 use featureops_state::State;
 
+use crate::bugs::kinds::InjectedBug;
 use crate::bugs::lost_sum::can_leak;
 use crate::faults::{Fault, ScheduledFault};
 use crate::machine::disk::SimulatedDisk;
-use crate::plan::{Brim, InjectedBug, Plan};
+use crate::plan::{Brim, Plan};
 use crate::replay::proposal;
 use crate::workload::{ENVIRONMENT, EXPERIMENTS};
 

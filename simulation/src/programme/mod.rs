@@ -16,12 +16,6 @@ pub mod state_machine;
 pub mod truth;
 pub mod year;
 
-/// The released path of [`state_machine`].
-#[doc(hidden)]
-pub mod fold {
-    pub use super::state_machine::{StateMachine as Fold, *};
-}
-
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU32, Ordering};
 

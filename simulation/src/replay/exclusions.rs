@@ -1,6 +1,5 @@
 //! The periods in which a person had excluded an experiment's treatment, read from the commands of the log.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{Entry, Reply, reply};
 use featureops_proto::{Collection, id_of};
@@ -49,9 +48,7 @@ pub fn record(
             period.has_ended = true;
         }
 
-        // At an earlier level, a node must do as older releases do, which store no exclusion.
-        let excludes = set.weights_basis_points.get(1) == Some(&0)
-            && state.feature_level() >= levels::EXCLUSIONS;
+        let excludes = set.weights_basis_points.get(1) == Some(&0);
         let flag = EXPERIMENTS.iter().copied().find(|flag| *flag == key);
         if let Some(flag) = flag.filter(|_| excludes) {
             let version = state

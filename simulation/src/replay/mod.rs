@@ -7,7 +7,6 @@
 pub mod automation;
 pub mod cluster_log;
 pub mod compactions;
-#[doc(hidden)]
 pub mod exclusions;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -23,9 +22,9 @@ use featureops_proto::{ErrorCode, v1};
 use featureops_state::State;
 use prost::Message;
 
+use crate::bugs::kinds::InjectedBug;
 use crate::bugs::open_generation::{is_closed, left_open};
 use crate::bugs::unfenced_decisions::Unfenced;
-use crate::plan::InjectedBug;
 use crate::replay::automation::{Automation, GuardStep};
 use crate::replay::compactions::{Compaction, UncompactedState};
 use crate::workload::{ENVIRONMENT, EXPERIMENTS};
@@ -96,7 +95,6 @@ pub struct ReplayedLog {
     /// What guarded flags and the campaign did.
     pub automation: Automation,
     /// When a person had excluded a treatment.
-    #[doc(hidden)]
     pub exclusions: Vec<exclusions::Period>,
 }
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::{Request, Response};
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_cluster::environment::Clock;
 use featureops_proto::internal::Rpc;
 use tonic::Status;
@@ -29,7 +29,6 @@ impl Connection {
     }
 
     /// The channel, without the caller's token, for a method that streams.
-    #[doc(hidden)]
     pub fn channel(&self) -> Channel {
         self.channel.clone()
     }

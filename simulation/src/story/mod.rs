@@ -24,7 +24,7 @@ use std::time::Duration;
 use clock::PausedClock;
 use compute::OneAtATime;
 pub use connection::Connection;
-use featureops_cli::internal::{CommandLine, load_console, mount_console};
+use featureops_cli::{CommandLine, load_console, mount_console};
 use featureops_cluster::Environment;
 use featureops_cluster::storage::memory::MemoryDisk;
 use featureops_core::replication::unit_key::{KeyFile, UnitKeyStore};
@@ -32,7 +32,6 @@ use featureops_server::config::NodeConfig;
 use featureops_server::node::Node;
 use featureops_serving::host::Host;
 use network::Network;
-#[doc(hidden)]
 pub use peer::Peer;
 pub use person::{Output, Person};
 use tempfile::TempDir;

@@ -37,7 +37,6 @@ impl Compute for Loaded {
     }
 }
 
-#[doc(hidden)]
 pub struct Peer<'a> {
     story: &'a Story,
     node: RefCell<Option<Node>>,
@@ -51,7 +50,6 @@ pub struct Peer<'a> {
 
 impl Story {
     /// Plays a story on three nodes, of which the first leads at the start. The others have the numbers 2 and 3.
-    #[doc(hidden)]
     pub fn play_on_three<T: Send>(
         seed: u64,
         steps: impl FnOnce(&Self, &[Peer<'_>; 2]) -> T + Send,

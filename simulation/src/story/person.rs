@@ -1,6 +1,6 @@
 //! Someone in a story, who runs commands and calls the API with their own rights.
 
-use featureops_cli::internal::CommandLine;
+use featureops_cli::CommandLine;
 use featureops_proto::internal::Rpc;
 use featureops_terminal::surroundings::{Captured, Surroundings};
 use serde_json::Value;
@@ -48,7 +48,6 @@ impl<'a> Person<'a> {
     }
 
     /// This person, whose commands and calls go to another node.
-    #[doc(hidden)]
     pub fn at(&self, peer: &super::Peer<'_>) -> Self {
         Self {
             channel: Some(peer.connection().channel),
@@ -146,7 +145,6 @@ impl<'a> Person<'a> {
     }
 
     /// As [`Self::attempt`], for a command that may run until it is interrupted. After `span`, it is ended with exit code 0, and says so.
-    #[doc(hidden)]
     #[track_caller]
     pub fn attempt_for(&self, line: &str, span: std::time::Duration) -> Output {
         let arguments = self.arguments(line);

@@ -4,29 +4,30 @@
 //! run meanwhile, so the node gets a copy of the folder's disk in memory.
 
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use featureops_cluster::Environment;
 use featureops_cluster::raft::snapshots::{self, Snapshots};
 use featureops_cluster::storage::folder::Folder;
 use featureops_cluster::storage::memory::MemoryDisk;
 use featureops_cluster::storage::{Storage as _, ValueLane};
-use featureops_server::backup::restore::{Options, Order, restore_as};
+use featureops_server::backup::restore::{Options, Order, restore};
+use parking_lot::Mutex;
 
 use super::{Person, Story, network};
 
 const NODE: u16 = 1;
 
 /// The mark and the snapshot of a restored folder. Its log is empty.
-async fn copy_into_memory(folder: &Path) -> io::Result<MemoryDisk> {
+async fn copy_into_memory(folder: &Path, disk: &MemoryDisk) -> io::Result<()> {
     // Only a new disk takes the given incarnation.
     let source = Folder::new(folder)
         .open(NODE.into(), 1)
         .expect("the restored folder should open");
     let mark = source.marks.current();
 
-    let disk = MemoryDisk::default();
     let target = disk
         .open(NODE.into(), mark.incarnation)
         .expect("an empty disk should open");
@@ -40,8 +41,7 @@ async fn copy_into_memory(folder: &Path) -> io::Result<MemoryDisk> {
         .save(&snapshot.meta, snapshot.snapshot)
         .await?;
 
-    target.marks.write(mark, true).await?;
-    Ok(disk)
+    target.marks.write(mark, true).await
 }
 
 /// Awaits work that other threads do. The paused clock stands still while a blocking task runs.
@@ -57,7 +57,6 @@ async fn in_no_time<T>(work: impl Future<Output = T>) -> T {
 
 impl Story {
     /// Backs the cluster up, and replaces its node by one that `restore --hold` has made of the backup. Once in a story.
-    #[doc(hidden)]
     pub fn restore_with_hold(&self, admin: &Person<'_>) {
         let file = self.folder.path().join("story.fobackup");
         let path = file.to_string_lossy().into_owned();
@@ -65,9 +64,60 @@ impl Story {
         admin.run(&format!(
             "backup create {path} --with-unit-key --with-history"
         ));
-        self.stop_node();
 
-        let folder = self.folder.path().join("restored");
+        let options = Options {
+            holds_automation: true,
+            ..Options::default()
+        };
+        let disk = MemoryDisk::default();
+        self.restore_onto(&disk, file, options);
+        self.restart_on(disk);
+    }
+
+    /// Replaces the node by one that was restored from a backup file, and runs it for `span`. Once in a story.
+    /// Returns what a crash would have left on its disk, before each of its syncs.
+    pub fn restore_and_keep_crashes(&self, file: PathBuf, span: Duration) -> Vec<MemoryDisk> {
+        let watched: Arc<Mutex<Option<MemoryDisk>>> = Arc::default();
+        let crashes: Arc<Mutex<Vec<MemoryDisk>>> = Arc::default();
+        let before_sync = {
+            let watched = Arc::clone(&watched);
+            let crashes = Arc::clone(&crashes);
+            move || {
+                crashes
+                    .lock()
+                    .extend(watched.lock().as_ref().map(MemoryDisk::copy));
+                Duration::ZERO
+            }
+        };
+
+        let disk = MemoryDisk::new(Arc::new(before_sync));
+        self.restore_onto(&disk, file, Options::default());
+        watched.lock().replace(disk.clone());
+        self.restart_on(disk);
+        self.wait(span);
+        watched.lock().take();
+        std::mem::take(&mut crashes.lock())
+    }
+
+    /// Replaces the restored node by one on another disk.
+    pub fn restart_on(&self, disk: MemoryDisk) {
+        self.stop_node();
+        let environment = Environment {
+            storage: Arc::new(disk),
+            ..self.environment.clone()
+        };
+        self.restored
+            .replace(Some((environment, self.restored_folder())));
+        self.node.replace(Some(self.start_node()));
+    }
+
+    fn restored_folder(&self) -> PathBuf {
+        self.folder.path().join("restored")
+    }
+
+    fn restore_onto(&self, disk: &MemoryDisk, file: PathBuf, options: Options) {
+        self.stop_node();
+        let folder = self.restored_folder();
         let order = Order {
             file,
             folder: folder.clone(),
@@ -75,22 +125,10 @@ impl Story {
             address: network::address_of(NODE).to_string(),
             unit_key: None,
         };
-        let options = Options {
-            holds_automation: true,
-            ..Options::default()
-        };
-        let restoring = restore_as(&self.environment, order, None, options);
+        let restoring = restore(&self.environment, order, None, options);
         self.block_on(in_no_time(restoring))
             .expect("the backup should be restored");
-
-        let disk = self
-            .block_on(copy_into_memory(&folder))
+        self.block_on(copy_into_memory(&folder, disk))
             .expect("the restored folder should be readable");
-        let environment = Environment {
-            storage: Arc::new(disk),
-            ..self.environment.clone()
-        };
-        self.restored.replace(Some((environment, folder)));
-        self.node.replace(Some(self.start_node()));
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-pub use crate::bugs::in_features::FeatureBug;
+use crate::bugs::in_features::FeatureBug;
 use crate::plan::Plan;
 use crate::workload::approvals::Approvals;
 use crate::workload::results::Results;
@@ -30,14 +30,10 @@ impl Options {
     }
 }
 
-/// Whether a run has these workloads. They need the newest feature level, default ledger budgets, and writes to the end.
+/// Whether a run has these workloads. They need default ledger budgets, and writes to the end.
 #[must_use]
 pub fn are_active(plan: &Plan) -> bool {
-    plan.seed.is_multiple_of(2)
-        && plan.brim.is_none()
-        && !plan.upgrades
-        && plan.plant.is_none()
-        && !plan.stops()
+    plan.seed.is_multiple_of(2) && plan.brim.is_none() && plan.plant.is_none() && !plan.stops()
 }
 
 /// What the workloads' clients saw.

@@ -66,10 +66,6 @@ pub enum Stage {
     Audit = 3,
 }
 
-/// The released name of [`RunContext`].
-#[doc(hidden)]
-pub use RunContext as World;
-
 /// What every client is given.
 #[derive(Clone)]
 pub struct RunContext {

@@ -22,9 +22,9 @@ use super::{
     ARMS, ENVIRONMENT, EXPERIMENTS, LAYER, PLAIN_FLAG, RunContext, SAFE, Stage, clicks, converted,
     errors, experiment_name, flag_name, spent, spent_a_click, text,
 };
+use crate::bugs::kinds::InjectedBug;
 use crate::faults::late_duplicates::until_answered;
 use crate::history::{CommandOutcome, Commanded, FlagRead};
-use crate::plan::InjectedBug;
 use crate::rng::SeededRng;
 use crate::trace::now_micros;
 use crate::workload::caller::{Answer, Caller};

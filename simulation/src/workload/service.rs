@@ -11,9 +11,9 @@ use featureops_proto::v1;
 use super::{
     ENVIRONMENT, EXPERIMENTS, PLAIN_FLAG, RunContext, Stage, clicks, converted, errors, text,
 };
+use crate::bugs::kinds::InjectedBug;
 use crate::faults::late_duplicates::again;
 use crate::history::{Evaluated, Receipted, Reported};
-use crate::plan::InjectedBug;
 use crate::rng::SeededRng;
 use crate::trace::now_micros;
 use crate::workload::caller::{Answer, Caller, GIVEN_UP};

@@ -9,7 +9,7 @@ use featureops_api::rpc::cluster_service_client::ClusterServiceClient;
 use featureops_api::rpc::upgrade_service_client::UpgradeServiceClient;
 use featureops_proto::v1::member::Role;
 use featureops_proto::v1::{self};
-use featureops_state::{FEATURE_LEVEL, FIRST_FEATURE_LEVEL};
+use featureops_state::{FEATURE_LEVEL, ROLLING_LEVEL};
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
@@ -135,7 +135,7 @@ pub async fn run(simulation: RunContext) -> turmoil::Result {
             let most = steward.simulation.plan.churn_max_ms;
             steward.next_ms = now_ms.saturating_add(steward.rng.between(500, most));
             if steward.simulation.plan.upgrades {
-                steward.raise().await;
+                steward.note_raise().await;
             }
             steward.churn(&cluster).await;
         }
@@ -432,37 +432,20 @@ impl Steward {
         false
     }
 
-    /// Raises the cluster to the newest feature level, once every machine has the release for it.
-    async fn raise(&mut self) {
-        if self.raised
-            || self
-                .simulation
-                .machines
-                .iter()
-                .any(|machine| machine.life.level_max().is_some())
-        {
+    /// Notes when the cluster has raised its feature level by itself.
+    async fn note_raise(&mut self) {
+        if self.raised {
             return;
         }
-
-        let request = v1::RaiseLevelRequest {
-            feature_level: FEATURE_LEVEL,
-            request_id: self.request_id(),
-            ..v1::RaiseLevelRequest::default()
-        };
-
         let act = |channel, request| async move {
             UpgradeServiceClient::new(channel)
-                .raise_level(request)
+                .get_upgrade_plan(request)
                 .await
         };
 
-        if self
-            .caller
-            .call("raise level", request, act)
-            .await
-            .ok()
-            .is_some()
-        {
+        let request = v1::GetUpgradePlanRequest {};
+        let plan = self.caller.call("upgrade plan", request, act).await.ok();
+        if plan.is_some_and(|plan| plan.feature_level == FEATURE_LEVEL) {
             self.raised = true;
             self.simulation.trace.note("steward", RAISED);
             self.simulation
@@ -591,9 +574,7 @@ impl Steward {
                     return;
                 };
                 let outdated = self.raised && self.rng.percent(60);
-                spare
-                    .life
-                    .set_level_max(outdated.then_some(FIRST_FEATURE_LEVEL));
+                spare.life.set_level_max(outdated.then_some(ROLLING_LEVEL));
                 spare.life.set_powered(true);
                 self.work = if outdated {
                     Work::Outdated {

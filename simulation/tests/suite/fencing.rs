@@ -13,13 +13,13 @@
 
 use std::collections::BTreeMap;
 
+use featureops_automation::tasks::owners::frozen_view;
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action as Said, Config, Event, Owner};
 use featureops_proto::log::{
     self, Batch, ExposureFact, OutcomeFact, OwnerStamp, assign_owners, entry,
 };
 use featureops_proto::{ErrorCode, v1};
-use featureops_server::tasks::owners::frozen_view;
 use featureops_simulation::programme::state_machine::StateMachine;
 use stateright::{Checker as _, Model, Property};
 

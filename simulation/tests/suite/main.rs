@@ -13,6 +13,7 @@
     reason = "a test may fail loudly"
 )]
 
+mod benchmark_report;
 mod fencing;
 mod learners;
 mod programme;

@@ -3,9 +3,9 @@
 
 use std::process::{Command, Output};
 
+use featureops_simulation::bugs::in_features::FeatureBug;
 use featureops_simulation::plan::Plan;
 use featureops_simulation::workload::features;
-use featureops_simulation::workload::features::FeatureBug;
 
 /// Runs the simulator, or another build of it, and returns what it printed.
 fn simulate(words: &[&str]) -> (Output, String) {

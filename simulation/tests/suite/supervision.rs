@@ -6,7 +6,8 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use featureops_actors::supervisor::{Standing, TaskHealth};
+use featureops_actors::directory::Standing;
+use featureops_actors::supervisor::TaskHealth;
 use featureops_api::rpc::campaign_service_server::CampaignService as _;
 use featureops_api::rpc::evaluation_service_server::EvaluationService as _;
 use featureops_api::rpc::experiment_service_server::ExperimentService as _;
@@ -20,11 +21,12 @@ use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{self};
 use featureops_server::config::NodeConfig;
-use featureops_server::host::Host;
 use featureops_server::node::Node;
 use featureops_server::observe::doctor;
 use featureops_server::observe::exposition::exposition;
 use featureops_server::services;
+use featureops_serving::host::Host;
+use featureops_serving::services::{evaluation, facts};
 use featureops_simulation::machine::Machine;
 use parking_lot::Mutex;
 use prost_types::Struct;
@@ -33,7 +35,7 @@ use tokio::time::sleep;
 use tonic::Request;
 
 /// Connectors and certificates need real sockets and files, so the simulator has none.
-const KINDS: [&str; 34] = [
+const KINDS: [&str; 35] = [
     "bandit learner",
     "campaign",
     "campaign placement",
@@ -64,6 +66,7 @@ const KINDS: [&str; 34] = [
     "telemetry",
     "token uses",
     "unit key",
+    "upgrade",
     "uplift learner",
     "usage counts",
     "webhook delivery",
@@ -363,7 +366,7 @@ impl Cluster {
             ];
 
             let answer = call!(
-                services::evaluation::Evaluations(host.clone()),
+                evaluation::Evaluations(host.clone()),
                 evaluate,
                 EvaluateRequest {
                     environment: "shop".to_owned(),
@@ -395,10 +398,7 @@ impl Cluster {
             ..Default::default()
         };
 
-        services::facts::Facts(host.clone())
-            .take(batch)
-            .await
-            .unwrap();
+        facts::Facts(host.clone()).take(batch).await.unwrap();
     }
 }
 

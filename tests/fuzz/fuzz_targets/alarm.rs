@@ -3,7 +3,7 @@
 #![no_main]
 
 use featureops_proto::{Collection, Name};
-use featureops_server::ingest::webhook::read;
+use featureops_serving::alarms::webhook::read;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| match read(input) {

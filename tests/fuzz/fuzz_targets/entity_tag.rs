@@ -3,7 +3,7 @@
 #![no_main]
 
 use axum::http::{HeaderMap, HeaderValue, header};
-use featureops_server::fronts::ofrep::has;
+use featureops_serving::fronts::ofrep::has;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {

@@ -2,10 +2,11 @@
 
 #![no_main]
 
+use featureops_core::ingest::events::Envelope;
+use featureops_core::ingest::validation::Door;
+use featureops_core::publish::publisher::Published;
 use featureops_evaluation::{Key, UnitKey};
 use featureops_proto::v1::{Arm, Experiment, FactBatch, Metric, experiment};
-use featureops_server::ingest::validation::Door;
-use featureops_server::publish::publisher::Published;
 use libfuzzer_sys::fuzz_target;
 use prost::Message as _;
 
@@ -44,7 +45,7 @@ fuzz_target!(|input: &[u8]| {
         unusable: &unusable,
         now_ms: 1_800_000_000_000,
     };
-    if let Ok(admitted) = validator.admit(&batch) {
+    if let Ok(admitted) = validator.admit_events(&batch, &Envelope::default()) {
         // Each event is admitted or rejected, none twice.
         let events = batch.exposures.len() + batch.outcomes.len();
         assert_eq!(

@@ -2,8 +2,8 @@
 
 #![no_main]
 
-use featureops_server::fronts::json::Object;
-use featureops_server::fronts::ofrep::context;
+use featureops_serving::fronts::ofrep::context;
+use featureops_text::json::Object;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {

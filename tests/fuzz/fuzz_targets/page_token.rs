@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use featureops_server::services::page::Page;
+use featureops_core::page::Page;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {

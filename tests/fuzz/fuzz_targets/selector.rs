@@ -2,7 +2,7 @@
 
 #![no_main]
 
-use featureops_server::fronts::selector::Selector;
+use featureops_serving::fronts::selector::Selector;
 use libfuzzer_sys::fuzz_target;
 
 /// Writing names the key of a bare source.

@@ -21,11 +21,11 @@ pub fn count<T>(quick: T, full: T) -> T {
 /// Reports that the calling test lacks a prerequisite. The test returns afterwards.
 ///
 /// # Panics
-/// In CI, which installs every prerequisite.
+/// With `SKIPS_FAIL` set, as by `.ci/run`, which installs every prerequisite.
 #[track_caller]
 pub fn skip(missing: impl Display) {
     assert!(
-        std::env::var_os("CI").is_none(),
+        std::env::var_os("SKIPS_FAIL").is_none(),
         "missing prerequisite: {missing}"
     );
     notice(missing);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// The source of a module's files, without comments, tests and the re-exports that keep released paths.
+/// The source of a module's files, without comments, tests and re-exports.
 fn source(path: &Path) -> String {
     if path.is_dir() {
         return path

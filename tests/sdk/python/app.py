@@ -11,11 +11,6 @@ from openfeature.evaluation_context import EvaluationContext
 
 FLAG, PORT = os.environ["FLAG"], int(os.environ["PORT"])
 options: dict[str, Any] = {"token": os.environ["TOKEN"], "timeout": 60, "in_process": FLAG.endswith("in-process")}
-if FLAG == "flagd":
-    from openfeature.contrib.provider.flagd import FlagdProvider
-    from openfeature.contrib.provider.flagd.config import ResolverType
-
-    options["local"] = FlagdProvider("127.0.0.1", PORT, resolver_type=ResolverType.IN_PROCESS, deadline_ms=60_000)
 
 provider, client = FeatureOpsProvider(f"http://127.0.0.1:{PORT}", **options), api.get_client()
 api.set_provider_and_wait(provider)

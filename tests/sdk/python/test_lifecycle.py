@@ -12,8 +12,6 @@ from typing import Any
 
 import requests
 from openfeature import api
-from openfeature.contrib.provider.flagd import FlagdProvider
-from openfeature.contrib.provider.flagd.config import ResolverType
 from openfeature.evaluation_context import EvaluationContext
 
 from harness import wait_for_value
@@ -21,9 +19,6 @@ from sdk.python.node_test import APP, DEADLINE_SECONDS, NodeTest, serve
 
 
 class Lifecycle(NodeTest):
-    # flagd's own provider sends no token.
-    anonymous = "production"
-
     def under_gunicorn(self, flag: str) -> None:
         """Each worker is replaced after 10 requests, so the master forks often, and the workers flush at exit."""
         self.experiment(flag)
@@ -67,9 +62,6 @@ class Lifecycle(NodeTest):
 
     def test_in_process_under_gunicorn(self) -> None:
         self.under_gunicorn("in-process")
-
-    def test_flagd_provider_under_gunicorn(self) -> None:
-        self.under_gunicorn("flagd")
 
     def test_a_child_that_is_forked_during_initialize_becomes_ready(self) -> None:
         flag, relay = self.experiment("early-fork"), self.relay("down")
@@ -115,8 +107,6 @@ class Lifecycle(NodeTest):
     def test_a_provider_that_is_set_again_reports_and_follows_a_trip(self) -> None:
         self.set_again("again-remote")
         self.set_again("again-in-process", in_process=True)
-        flagd = FlagdProvider("127.0.0.1", self.port, resolver_type=ResolverType.IN_PROCESS, deadline_ms=60_000)
-        self.set_again("again-flagd", local=flagd)
 
     def test_shutdown_counts_what_it_could_not_send(self) -> None:
         provider, client = self.connect(self.relay("down").url, timeout=0.1)

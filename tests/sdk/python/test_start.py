@@ -44,6 +44,9 @@ class Start(NodeTest):
         api.set_provider(self.provider(token="fo_mistyped"))
         wait_for_value(lambda: codes, [ErrorCode.PROVIDER_NOT_READY])
 
+    def test_another_provider_cannot_evaluate_in_its_place(self) -> None:
+        self.assertRaisesRegex(TypeError, "unexpected keyword argument 'local'", self.provider, local=object())
+
     def test_an_unknown_environment_fails_the_start_until_it_exists(self) -> None:
         for name, in_process in (("qa-remote", False), ("qa-local", True)):
             self.expect_failed_start(name, environment=name, in_process=in_process)

@@ -154,7 +154,9 @@ describe("the browser provider", { concurrency: 3 }, async () => {
       if (!isStoreDown) return route.continue();
       const response = await route.fetch();
       const json = await response.json();
-      json.flags.find(({ key }: { key: string }) => key === flag).metadata.featureopsFeatureStore = "UNAVAILABLE";
+      const { metadata } = json.flags.find(({ key }: { key: string }) => key === flag);
+      metadata.featureopsFeatureStore = "UNAVAILABLE";
+      delete metadata.featureopsReceipt;
       return route.fulfill({ response, json, headers: { ...response.headers(), etag: '"unchecked"' } });
     });
     const isStored = (): Promise<boolean> => page.evaluate(`Object.values(localStorage).some((item) => item.includes('"key":"${flag}"'))`);

@@ -473,14 +473,14 @@ fn what_is_not_exactly_a_backup_is_refused_by_name_and_nothing_is_written() {
         let rewritten = |change: &dyn Fn(&mut BackupHead)| {
             let _ = fs::remove_file(&broken);
             let mut frames = Vec::new();
-            check(&with, &mut |frame| {
+            check(&with, None, &mut |frame| {
                 frames.push(frame);
                 Ok(())
             })
             .unwrap();
 
-            let tail = check(&with, &mut |_| Ok(())).unwrap().tail.unwrap();
-            let mut draft = Draft::begin(&broken).unwrap();
+            let tail = check(&with, None, &mut |_| Ok(())).unwrap().tail.unwrap();
+            let mut draft = Draft::begin(&broken, None).unwrap();
             let mut sum = featureops_server::backup::Sum::default();
             for mut frame in frames {
                 if let Frame::Head(head) = &mut frame {

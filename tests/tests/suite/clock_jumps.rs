@@ -93,49 +93,46 @@ fn a_wrong_clock_changes_nothing_and_correcting_it_needs_no_restart() {
 
 #[test]
 fn data_left_alone_takes_writes_and_catches_up_when_the_time_is_confirmed() {
-    for level in ["3", "4"] {
-        let runtime = runtime();
-        let mut site = Site::new().with("FEATUREOPS_FEATURE_LEVEL_MAX", level);
-        let mirror = Mirror::around(&mut site);
-        let node = runtime.block_on(site.start()).unwrap();
-        schedule_launch(&site);
-        node.kill();
-        mirror.move_clock(YEAR_MS);
-        let _node = runtime.block_on(site.start()).unwrap();
-        run(&site, &format!("{} --dry-run", confirm(YEAR_MS)));
-        assert_held(&site);
+    let runtime = runtime();
+    let mut site = Site::new();
+    let mirror = Mirror::around(&mut site);
+    let node = runtime.block_on(site.start()).unwrap();
+    schedule_launch(&site);
+    node.kill();
+    mirror.move_clock(YEAR_MS);
+    let _node = runtime.block_on(site.start()).unwrap();
+    run(&site, &format!("{} --dry-run", confirm(YEAR_MS)));
+    assert_held(&site);
 
-        run(&site, "metric set bought --kind count --direction higher");
-        run(
-            &site,
-            "experiment create e --flag banner --arm off --arm on --primary-metric bought",
-        );
+    run(&site, "metric set bought --kind count --direction higher");
+    run(
+        &site,
+        "experiment create e --flag banner --arm off --arm on --primary-metric bought",
+    );
 
-        run(&site, "experiment start e");
-        let exposure = Exposure {
-            experiment: "e".into(),
-            unit: "ada".into(),
-            variant: "off".into(),
-            event_time: Some(timestamp(now_ms() + YEAR_MS)),
-            ..Exposure::default()
-        };
+    run(&site, "experiment start e");
+    let exposure = Exposure {
+        experiment: "e".into(),
+        unit: "ada".into(),
+        variant: "off".into(),
+        event_time: Some(timestamp(now_ms() + YEAR_MS)),
+        ..Exposure::default()
+    };
 
-        let request = ReportExposuresRequest {
-            environment: "production".into(),
-            producer: "shop".into(),
-            sequence: 1,
-            exposures: vec![exposure],
-        };
+    let request = ReportExposuresRequest {
+        environment: "production".into(),
+        producer: "shop".into(),
+        sequence: 1,
+        exposures: vec![exposure],
+    };
 
-        let answer =
-            runtime.block_on(async { site.client().facts.report_exposures(request).await });
-        assert_eq!(answer.unwrap().into_inner().counted, 1);
+    let answer = runtime.block_on(async { site.client().facts.report_exposures(request).await });
+    assert_eq!(answer.unwrap().into_inner().counted, 1);
 
-        run(&site, &confirm(YEAR_MS));
-        eventually(|| run(&site, "schedule get launch")["state"] == "DONE");
-        let confirmed = cluster_ms(&site);
-        eventually(|| cluster_ms(&site) > confirmed);
-    }
+    run(&site, &confirm(YEAR_MS));
+    eventually(|| run(&site, "schedule get launch")["state"] == "DONE");
+    let confirmed = cluster_ms(&site);
+    eventually(|| cluster_ms(&site) > confirmed);
 }
 
 #[test]

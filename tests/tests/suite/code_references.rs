@@ -49,6 +49,15 @@ fn stale(folder: &Path, token: &str, line: &str) -> Output {
     command.env("GITHUB_TOKEN", token).checked_output().unwrap()
 }
 
+/// Whether git is missing. The test is then reported as skipped.
+fn lacks_git() -> bool {
+    let is_missing = Command::new("git").arg("--version").output().is_err();
+    if is_missing {
+        featureops_testkit::skip("git");
+    }
+    is_missing
+}
+
 fn repository() -> tempfile::TempDir {
     let root = tempfile::tempdir().unwrap();
     std::fs::create_dir(root.path().join("web")).unwrap();
@@ -67,6 +76,9 @@ fn repository() -> tempfile::TempDir {
 
 #[test]
 fn scans_and_prints_a_patch_that_applies_in_a_subfolder() {
+    if lacks_git() {
+        return;
+    }
     let root = repository();
     let web = root.path().join("web");
     let sarif: Value = serde_json::from_str(&stdout(stale(&web, "", "scan . -o sarif"))).unwrap();
@@ -109,6 +121,9 @@ fn scans_and_prints_a_patch_that_applies_in_a_subfolder() {
 
 #[test]
 fn follows_the_server_the_settings_and_the_projects_check() {
+    if lacks_git() {
+        return;
+    }
     let site = Site::new();
     let root = repository();
     let _node = runtime().block_on(site.start()).unwrap();

@@ -1,4 +1,4 @@
-//! Data folders and backups written by earlier releases open whole, before and after the feature level is raised.
+//! Data folders and backups written by earlier releases open whole, and reach the current feature level by themselves.
 //!
 //! Each release's folder under `fixtures/` holds the script that wrote it.
 
@@ -7,7 +7,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
 use featureops_proto::v1::{EvaluateRequest, Reason};
-use featureops_state::FEATURE_LEVEL;
+use featureops_state::{FEATURE_LEVEL, ROLLING_LEVEL};
 use featureops_tests::line::Line;
 use featureops_tests::site::{PATIENCE, Site};
 use featureops_tests::{http, runtime};
@@ -31,6 +31,31 @@ const CORRECTED: &[(&str, &str)] = &[
     ("memory stats", ".successRate."),
     ("memory stats", ".wins:"),
 ];
+
+/// What the raise changes, as (command, field).
+const MIGRATED: &[(&str, &str)] = &[
+    ("experiment", ".rulesVersion: was 3, is 6"),
+    ("experiment", ".rulesVersion: was 4, is 6"),
+    ("experiment", ".rulesVersion: was 5, is 6"),
+    ("experiment status bandit", ".lastDecision:"),
+    (
+        "decision list",
+        ".status: was \"PROPOSED\", is \"SUPERSEDED\"",
+    ),
+    ("rollout status gateway", ".stageTime:"),
+];
+
+/// The exit code of a write that may be tried again.
+const UNAVAILABLE: i32 = 6;
+const REFUSED: i32 = 4;
+const LEVEL_MAX: &str = "FEATUREOPS_FEATURE_LEVEL_MAX";
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Stage {
+    HeldBack,
+    Raised,
+    Restarted,
+}
 
 struct Release {
     commit: &'static str,
@@ -64,6 +89,10 @@ const SIXTH: Release = Release {
 };
 const SEVENTH: Release = Release {
     commit: "7456b910",
+    check: assert_teams_and_applied_file,
+};
+const EIGHTH: Release = Release {
+    commit: "6a12d520",
     check: assert_teams_and_applied_file,
 };
 
@@ -117,13 +146,13 @@ impl Release {
     }
 
     /// `reads.txt` lists commands, and `answers.jsonl` what the release printed for each.
-    fn assert_same_answers(&self, line: Line<'_>, stage: &str) {
+    fn assert_same_answers(&self, line: Line<'_>, stage: Stage) {
         let reads = self.read("reads.txt");
         let answers = self.read("answers.jsonl");
         assert_eq!(reads.lines().count(), answers.lines().count());
         let mut changed = Vec::new();
         for (command, answer) in reads.lines().zip(answers.lines()) {
-            let now = line.json(0, &command.split(' ').collect::<Vec<_>>());
+            let mut now = line.json(0, &command.split(' ').collect::<Vec<_>>());
 
             // This step of `segment test` is display text, not stored data, and has been reworded.
             let answer = answer.replace(
@@ -138,6 +167,9 @@ impl Release {
             if command == "model show impact" {
                 check_and_remove_examples(&mut released, &now);
             }
+            if command == "decision list" {
+                check_and_remove_later_decisions(&released, &mut now);
+            }
             changed.extend(differences(command, &released, &now));
             if let Some(id) = command.strip_prefix("experiment status ") {
                 assert_one_interval(&now, line, id);
@@ -147,12 +179,13 @@ impl Release {
         }
 
         changed.retain(|difference| {
-            !CORRECTED.iter().any(|(command, field)| {
+            let migrated = MIGRATED.iter().filter(|_| stage != Stage::HeldBack);
+            !CORRECTED.iter().chain(migrated).any(|(command, field)| {
                 difference.starts_with(command) && difference.contains(field)
             })
         });
 
-        assert!(changed.is_empty(), "{stage}: {changed:#?}");
+        assert!(changed.is_empty(), "{stage:?}: {changed:#?}");
     }
 
     fn assert_decisions_replay(&self, line: Line<'_>) {
@@ -167,41 +200,59 @@ impl Release {
                 .rsplit('/')
                 .next()
                 .unwrap();
-            let replay = line.json(0, &["decision", "replay", number]);
-            assert_eq!(replay["same"], true, "{replay}");
+
+            // Only the last release had today's policies.
+            if self.commit == EIGHTH.commit {
+                let replay = line.json(0, &["decision", "replay", number]);
+                assert_eq!(replay["same"], true, "{replay}");
+            } else {
+                let replay = line.json(REFUSED, &["decision", "replay", number]);
+                assert!(replay["unavailable"].is_string(), "{replay}");
+                assert!(replay["recomputed"].is_null(), "{replay}");
+            }
         }
         line.ends(0, &["audit", "verify"]);
     }
 
-    fn assert_opens_and_upgrades(&self, site: &Site) {
+    fn assert_opens_and_upgrades(&self, site: Site) {
         let runtime = runtime();
-        let line = Line(site);
+        let mut site = site.with(LEVEL_MAX, ROLLING_LEVEL.to_string());
+        let node = runtime.block_on(site.start()).unwrap();
+        self.assert_same_answers(Line(&site), Stage::HeldBack);
+        node.kill();
+
+        site.unset(LEVEL_MAX);
+        let line = Line(&site);
         let assert_whole = |stage| {
+            let plan = line.json(0, &["upgrade", "plan"]);
+            assert_eq!(plan["featureLevel"], FEATURE_LEVEL);
             self.assert_same_answers(line, stage);
             self.assert_decisions_replay(line);
-            (self.check)(self, site);
+            (self.check)(self, &site);
         };
-
-        let level = || line.json(0, &["upgrade", "plan"])["featureLevel"].clone();
         let node = runtime.block_on(site.start()).unwrap();
-        assert_whole("as released");
-
-        if level() != FEATURE_LEVEL {
-            line.ends(0, &["upgrade", "raise", "--to", &FEATURE_LEVEL.to_string()]);
-            assert_whole("after the raise");
-        }
+        assert_whole(Stage::Raised);
 
         line.ends(0, &["segment", "set", "added", "--clause", "seats > 3"]);
         node.kill();
         let _node = runtime.block_on(site.start()).unwrap();
-        assert_eq!(level(), FEATURE_LEVEL);
-        assert_whole("after a restart");
+        assert_whole(Stage::Restarted);
         line.ends(0, &["segment", "get", "added"]);
         line.ends(0, &["flag", "set", "banner", "--update", "--default", "on"]);
         assert_eq!(
             line.json(0, &["flag", "get", "banner"])["defaultVariant"],
             "on"
         );
+    }
+}
+
+/// A running experiment without phases goes on deciding, but only proposes.
+fn check_and_remove_later_decisions(released: &Value, now: &mut Value) {
+    let decisions = now["decisions"].as_array_mut().unwrap();
+    let later = decisions.len() - released["decisions"].as_array().unwrap().len();
+    for decision in decisions.drain(..later) {
+        let status = decision["status"].as_str().unwrap();
+        assert!(["PROPOSED", "SUPERSEDED"].contains(&status), "{decision}");
     }
 }
 
@@ -512,27 +563,27 @@ fn wait_until(condition: impl Fn() -> bool) {
 
 #[test]
 fn a_data_folder_of_b501f66_opens() {
-    FIRST.assert_opens_and_upgrades(&FIRST.site_with("data"));
+    FIRST.assert_opens_and_upgrades(FIRST.site_with("data"));
 }
 
 #[test]
 fn a_backup_of_b501f66_restores() {
-    FIRST.assert_opens_and_upgrades(&FIRST.restored_site());
+    FIRST.assert_opens_and_upgrades(FIRST.restored_site());
 }
 
 #[test]
 fn a_data_folder_of_1b123f3_opens() {
-    SECOND.assert_opens_and_upgrades(&SECOND.site_with("data"));
+    SECOND.assert_opens_and_upgrades(SECOND.site_with("data"));
 }
 
 #[test]
 fn a_backup_of_1b123f3_restores() {
-    SECOND.assert_opens_and_upgrades(&SECOND.restored_site());
+    SECOND.assert_opens_and_upgrades(SECOND.restored_site());
 }
 
 #[test]
 fn a_data_folder_of_ae71a2dc_opens() {
-    THIRD.assert_opens_and_upgrades(&THIRD.site_with("data"));
+    THIRD.assert_opens_and_upgrades(THIRD.site_with("data"));
 }
 
 /// A backup holds the list of the history's files, and its buffer, but not the files.
@@ -540,26 +591,26 @@ fn a_data_folder_of_ae71a2dc_opens() {
 fn a_backup_of_ae71a2dc_restores() {
     let site = THIRD.restored_site();
     THIRD.extract("data/history", &site);
-    THIRD.assert_opens_and_upgrades(&site);
+    THIRD.assert_opens_and_upgrades(site);
 }
 
 #[test]
 fn a_data_folder_of_c9d1ddde_opens() {
-    FOURTH.assert_opens_and_upgrades(&FOURTH.site_with("data"));
+    FOURTH.assert_opens_and_upgrades(FOURTH.site_with("data"));
 }
 
 #[test]
 fn a_backup_of_c9d1ddde_restores() {
     let site = FOURTH.restored_site();
     FOURTH.extract("data/history", &site);
-    FOURTH.assert_opens_and_upgrades(&site);
+    FOURTH.assert_opens_and_upgrades(site);
 }
 
 #[test]
 fn a_data_folder_of_6cd031c4_opens() {
     let site = FIFTH.site_with("data");
     FIFTH.sign_in(&site);
-    FIFTH.assert_opens_and_upgrades(&site);
+    FIFTH.assert_opens_and_upgrades(site);
 }
 
 #[test]
@@ -567,7 +618,7 @@ fn a_backup_of_6cd031c4_restores() {
     let site = FIFTH.restored_site();
     FIFTH.extract("data/history", &site);
     FIFTH.sign_in(&site);
-    FIFTH.assert_opens_and_upgrades(&site);
+    FIFTH.assert_opens_and_upgrades(site);
 }
 
 #[test]
@@ -579,7 +630,7 @@ fn a_relay_folder_of_6cd031c4_serves_its_rules_and_sends_its_queue() {
 fn a_data_folder_of_fa8dffda_opens() {
     let site = SIXTH.site_with("data");
     SIXTH.sign_in(&site);
-    SIXTH.assert_opens_and_upgrades(&site);
+    SIXTH.assert_opens_and_upgrades(site);
 }
 
 #[test]
@@ -587,7 +638,7 @@ fn a_backup_of_fa8dffda_restores() {
     let site = SIXTH.restored_site();
     SIXTH.extract("data/history", &site);
     SIXTH.sign_in(&site);
-    SIXTH.assert_opens_and_upgrades(&site);
+    SIXTH.assert_opens_and_upgrades(site);
 }
 
 #[test]
@@ -599,7 +650,7 @@ fn a_relay_folder_of_fa8dffda_serves_its_rules_and_sends_its_queue() {
 fn a_data_folder_of_7456b910_opens() {
     let site = SEVENTH.site_with("data");
     SEVENTH.sign_in(&site);
-    SEVENTH.assert_opens_and_upgrades(&site);
+    SEVENTH.assert_opens_and_upgrades(site);
 }
 
 #[test]
@@ -607,12 +658,32 @@ fn a_backup_of_7456b910_restores() {
     let site = SEVENTH.restored_site();
     SEVENTH.extract("data/history", &site);
     SEVENTH.sign_in(&site);
-    SEVENTH.assert_opens_and_upgrades(&site);
+    SEVENTH.assert_opens_and_upgrades(site);
 }
 
 #[test]
 fn a_relay_folder_of_7456b910_serves_its_rules_and_sends_its_queue() {
     assert_relay_serves_and_sends(&SEVENTH);
+}
+
+#[test]
+fn a_data_folder_of_6a12d520_opens() {
+    let site = EIGHTH.site_with("data");
+    EIGHTH.sign_in(&site);
+    EIGHTH.assert_opens_and_upgrades(site);
+}
+
+#[test]
+fn a_backup_of_6a12d520_restores() {
+    let site = EIGHTH.restored_site();
+    EIGHTH.extract("data/history", &site);
+    EIGHTH.sign_in(&site);
+    EIGHTH.assert_opens_and_upgrades(site);
+}
+
+#[test]
+fn a_relay_folder_of_6a12d520_serves_its_rules_and_sends_its_queue() {
+    assert_relay_serves_and_sends(&EIGHTH);
 }
 
 /// The release stored no order of buckets, and its raises and cuts left maps with several borders.
@@ -623,8 +694,6 @@ fn shares_of_7456b910_return_to_the_same_users_after_the_raise() {
     let runtime = runtime();
     let _node = runtime.block_on(site.start()).unwrap();
     let line = Line(&site);
-    line.ends(0, &["upgrade", "raise", "--to", &FEATURE_LEVEL.to_string()]);
-
     let approver = site.beside("tokens/approver.token");
     let approver = approver.to_str().unwrap();
     line.ends(
@@ -643,6 +712,81 @@ fn shares_of_7456b910_return_to_the_same_users_after_the_raise() {
         }
     }
     assert_assignments_and_history(&SEVENTH, &site);
+}
+
+#[test]
+fn until_the_raise_an_old_cluster_evaluates_counts_and_protects_but_takes_no_edit() {
+    for (release, flag, metric) in [
+        (FIRST, "checkout", "purchase"),
+        (SECOND, "checkout", "purchase"),
+        (THIRD, "search", "purchase"),
+        (FOURTH, "gateway", "purchase"),
+    ] {
+        let site = release.site_with("data");
+        let site = site.with(LEVEL_MAX, ROLLING_LEVEL.to_string());
+        let _node = runtime().block_on(site.start()).unwrap();
+        let line = Line(&site);
+        line.says(
+            0,
+            "(reason: ",
+            &["flag", "explain", flag, "--unit", "early-1"],
+        );
+        let events = line.file(
+            "events.csv",
+            &format!("unit,metric,value\nearly-1,{metric},1\n"),
+        );
+        line.ends(0, &["outcome", "send", "--file", &events]);
+
+        let edit = ["flag", "create", "early", "--request-timeout", "1s"];
+        line.says(UNAVAILABLE, "once every member runs the new version", &edit);
+        let health = site.diagnosis();
+        assert!(health.contains("the raise to 11 waits"), "{health}");
+
+        if release.commit == FOURTH.commit {
+            line.ends(0, &["rollout", "cancel", flag]);
+        }
+        line.ends(0, &["trip", "banner", "--reason", "errors"]);
+        assert!(line.json(0, &["flag", "get", "banner"])["trip"].is_object());
+    }
+}
+
+#[test]
+fn a_decision_of_an_earlier_policy_can_be_read_and_reverted() {
+    for (release, number, policy) in [(SECOND, "4", "thompson/3"), (FOURTH, "5", "guardrail/2")] {
+        let site = release.site_with("data");
+        let _node = runtime().block_on(site.start()).unwrap();
+        let line = Line(&site);
+        line.says(0, policy, &["decision", "show", number]);
+        line.ends(0, &["decision", "revert", number]);
+        let reverted = line.json(0, &["decision", "show", number]);
+        assert_eq!(reverted["status"], "REVERTED", "{reverted}");
+    }
+}
+
+/// Release 0.1.5 at level 9 was killed after an `apply` that set the guardrails of `cart` and `search`.
+#[test]
+fn the_plan_and_the_inbox_name_what_an_upgrade_from_level_9_leaves_to_a_person() {
+    let release = Release {
+        commit: "6a12d520-level-9",
+        check: |_, _| (),
+    };
+    let site = release.site_with("data");
+    let _node = runtime().block_on(site.start()).unwrap();
+    let line = Line(&site);
+    let effects = || line.json(0, &["upgrade", "plan"])["effects"].clone();
+    let effect = |kind: &str, name: &str| serde_json::json!({"kind": kind, "name": format!("environments/production/{name}")});
+    let wider = [
+        effect("WIDER_CONDITION", "flags/sale"),
+        effect("WIDER_CONDITION", "segments/early"),
+    ];
+    let lost = effect("LOST_GUARDRAILS", "flags/cart");
+    assert_eq!(effects(), serde_json::json!([lost, wider[0], wider[1]]));
+    line.says(0, "cart has lost its guardrails", &["status"]);
+    line.says(0, "flags/sale: a condition", &["upgrade", "plan"]);
+
+    line.ends(0, &["guardrail", "set", "cart", "--metric", "errors"]);
+    assert_eq!(effects(), serde_json::json!(wider));
+    assert!(!line.ends(0, &["status"]).contains("lost"));
 }
 
 fn assert_relay_serves_and_sends(release: &Release) {

@@ -32,7 +32,6 @@ mod copied_folders;
 mod csv_replay;
 mod drafts_and_verdicts;
 mod event_client;
-mod experiment_run;
 mod flag_files;
 mod flag_sets;
 mod halted_folders;

@@ -1,7 +1,7 @@
 //! Owners over a cluster of processes: they spread, they leave who is killed, held still, drained or ended, and nobody decides twice.
 //!
 //! `FEATUREOPS_EXPERIMENTS` makes the first story smaller or larger. Times are printed; what is asserted of them is wide, since a test
-//! machine may be busy: `featureops bench owners` measures.
+//! machine may be busy: `cargo bench -p simulation --bench product -- owners` measures.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -585,7 +585,7 @@ fn a_drained_node_gives_up_owners_lead_and_streams_and_one_that_ends_says_so() {
         // A rehearsal changes nothing; a drain waits until it is done, and says so.
         let named = leader.to_string();
         three
-            .with_retries(&["cluster", "drain", &named, "--validate-only"])
+            .with_retries(&["cluster", "drain", &named, "--dry-run"])
             .await;
         assert!(
             three
@@ -706,7 +706,7 @@ fn a_drained_node_gives_up_owners_lead_and_streams_and_one_that_ends_says_so() {
             .with_retries(&["cluster", "weight", &named, "1000"])
             .await;
         let would = three
-            .with_retries(&["cluster", "rebalance", "--validate-only"])
+            .with_retries(&["cluster", "rebalance", "--dry-run"])
             .await;
         assert!(would.contains("owners would move"), "{would}");
         three.with_retries(&["cluster", "rebalance"]).await;

@@ -1,7 +1,7 @@
 //! Nodes of one cluster and the network between them: certificates both ways, tokens that let nodes in, and what an operator
 //! is told when one is wrong.
 //!
-//! Certificates are made by the `openssl` command; where there is none, the stories that need them say so and end.
+//! Certificates are made by the `openssl` command; where there is none, the test that needs them prints `SKIPPED`, and fails in `.ci/run`.
 
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};

@@ -14,33 +14,31 @@ fn create_admin(line: Line<'_>, arguments: &[&str]) -> String {
 
 #[test]
 fn revoking_the_last_token_needs_an_explicit_option() {
-    for level in ["3", "4"] {
-        let site = Site::new().with("FEATUREOPS_FEATURE_LEVEL_MAX", level);
-        let _node = runtime().block_on(site.start()).unwrap();
-        let line = Line(&site);
-        let root = create_admin(line, &["root"]);
-        line.says(
-            4,
+    let site = Site::new();
+    let _node = runtime().block_on(site.start()).unwrap();
+    let line = Line(&site);
+    let root = create_admin(line, &["root"]);
+    line.says(
+        4,
+        "--disable-auth",
+        &["token", "revoke", "root", "--token", &root],
+    );
+
+    line.ends(9, &["flag", "list"]);
+    line.says(
+        0,
+        "authentication off",
+        &[
+            "token",
+            "revoke",
+            "root",
             "--disable-auth",
-            &["token", "revoke", "root", "--token", &root],
-        );
+            "--token",
+            &root,
+        ],
+    );
 
-        line.ends(9, &["flag", "list"]);
-        line.says(
-            0,
-            "authentication off",
-            &[
-                "token",
-                "revoke",
-                "root",
-                "--disable-auth",
-                "--token",
-                &root,
-            ],
-        );
-
-        line.ends(0, &["flag", "list"]);
-    }
+    line.ends(0, &["flag", "list"]);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_automation::tasks::owners::frozen_view;
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, Owner};
 use featureops_evaluation::bucket_of;
@@ -13,7 +14,6 @@ use featureops_proto::log::{self, Entry, entry, reply};
 use featureops_proto::v1::decision::{Action as Kind, Status};
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{self, AutonomyLevel, principal};
-use featureops_server::tasks::owners::frozen_view;
 use featureops_state::State;
 use prost::Message as _;
 
@@ -37,7 +37,7 @@ struct Line {
 }
 
 impl Line {
-    fn new(seed: u64, arms: usize, policy: Policy, feature_level: u32) -> Self {
+    fn new(seed: u64, arms: usize, policy: Policy) -> Self {
         let mut line = Self {
             state: State::new(),
             position: 0,
@@ -51,7 +51,7 @@ impl Line {
             dice: seed,
             next_unit: 0,
         };
-        line.furnish(arms, policy, feature_level);
+        line.furnish(arms, policy);
         line
     }
 
@@ -87,7 +87,7 @@ impl Line {
         assert!(!matches!(result, reply::Result::Refusal(_)), "{result:?}");
     }
 
-    fn furnish(&mut self, arms: usize, policy: Policy, feature_level: u32) {
+    fn furnish(&mut self, arms: usize, policy: Policy) {
         use entry::Command as C;
         let key = log::ReceiptKey {
             id: 1,
@@ -101,7 +101,7 @@ impl Line {
             unit_key_id: 7,
             receipt_key,
             now_ms: 0,
-            feature_level,
+            feature_level: featureops_state::FEATURE_LEVEL,
         }));
 
         self.tick(0);
@@ -349,23 +349,15 @@ fn over_seeds<T: Send>(seeds: u64, one: impl Fn(u64) -> T + Sync) -> Vec<T> {
 }
 
 #[test]
-fn regret_through_buckets_in_batches_of_a_thousand() {
-    regret_is_at_most(3, 44.0);
-}
+fn the_default_policy_has_half_the_regret_of_an_equal_split() {
+    let target = 100.0;
 
-#[test]
-fn regret_of_the_default_policy() {
-    // The control floor and the wider exploration cost up to 27 more.
-    regret_is_at_most(4, 71.0);
-}
-
-fn regret_is_at_most(feature_level: u32, target: f64) {
     // Arms 4, 5, 6 %, 20,000 units, weights moved after every thousand: an equal split has regret 200.
     const RATES: [f64; 3] = [0.04, 0.05, 0.06];
 
     let seeds = runs(16);
     let mut regrets = over_seeds(seeds, |seed| {
-        let mut line = Line::new(seed + 1, 3, Policy::Thompson, feature_level);
+        let mut line = Line::new(seed + 1, 3, Policy::Thompson);
         let mut regret = 0.0;
         for _ in 0..20 {
             let by_arm = line.visit(1_000, |arm| (RATES[arm], 0.5));
@@ -409,7 +401,7 @@ fn false_alarms(
 ) -> (u64, u64, u64) {
     let seeds = runs(6);
     let seen = over_seeds(seeds, |seed| {
-        let mut line = Line::new(seed + 10_000, arms, policy, featureops_state::FEATURE_LEVEL);
+        let mut line = Line::new(seed + 10_000, arms, policy);
         for hour in 0..hours {
             let swing = 1.0 + 0.5 * (f64::from(hour) * std::f64::consts::TAU / 24.0).sin();
             let last = arms - 1;

@@ -2,7 +2,6 @@
 
 mod code;
 mod filters;
-mod levels;
 mod tokens;
 
 use std::collections::BTreeSet;
@@ -232,9 +231,7 @@ fn no_filter_ignores_its_argument_in_the_code_that_decides() {
     let mut problems = Vec::new();
     for path in tracked().iter().filter(|path| is(path, "rs")) {
         let decides = CRATES.iter().any(|folder| path.starts_with(folder));
-        // Retired code only replays old decisions, and stays as it was released.
-        let is_retired = path.iter().any(|part| part == "retired");
-        if !decides || is_retired {
+        if !decides {
             continue;
         }
         let text = std::fs::read_to_string(root().join(path)).unwrap();
@@ -250,25 +247,54 @@ fn no_filter_ignores_its_argument_in_the_code_that_decides() {
 }
 
 #[test]
-fn only_the_table_gives_feature_levels_as_numbers() {
-    // The peer protocol has levels of its own.
-    const EXEMPT: [&str; 2] = ["proto/src/internal/levels.rs", "cluster/src/peer/mod.rs"];
+fn only_the_state_machine_and_the_upgrade_ask_for_the_feature_level() {
+    const ALLOWED: [&str; 7] = [
+        "cluster/",
+        "nodes/cli/src/upgrade.rs",
+        "nodes/server/src/backup/restore.rs",
+        "nodes/server/src/observe/doctor/level.rs",
+        "nodes/server/src/services/upgrade.rs",
+        "nodes/server/src/upgrade/",
+        "simulation/src/workload/steward.rs",
+    ];
+    // The API may still report the level, as in `feature_level: state.feature_level(),`.
+    let asks = |line: &str| {
+        let reads = line.contains(".feature_level()") || line.contains("::feature_level)");
+        let compares = [" <", " >", " ==", " !="]
+            .iter()
+            .any(|operator| line.contains(&format!("feature_level{operator}")));
+        let reports = line.trim_start().starts_with("feature_level: ");
+        (reads && !reports) || compares || line.contains("replay::levels")
+    };
 
     let mut problems = Vec::new();
     for path in tracked().iter().filter(|path| is(path, "rs")) {
         let name = path.to_string_lossy();
-        if name.contains("tests") || name.contains("benches") || EXEMPT.contains(&&*name) {
-            continue;
-        }
+        assert!(
+            !name.contains("/retired/"),
+            "{name}: a policy changes in place"
+        );
         let text = std::fs::read_to_string(root().join(path)).unwrap();
-        for line in levels::bare_numbers(&text) {
-            problems.push(format!("{name}:{line}"));
+        let lines: Vec<&str> = text.lines().collect();
+        let is_allowed =
+            name.contains("tests") || ALLOWED.iter().any(|start| name.starts_with(start));
+        for (index, line) in lines.iter().enumerate() {
+            // A public predicate of the state would let other crates ask under another name.
+            let exposes = name.starts_with("cluster/state/src")
+                && line.trim_start().starts_with("pub fn ")
+                && line.ends_with("(&self) -> bool {")
+                && lines[index + 1]
+                    .trim_start()
+                    .starts_with("self.feature_level()");
+            if exposes || (!is_allowed && asks(line)) {
+                problems.push(format!("{name}:{}", index + 1));
+            }
         }
     }
 
     assert!(
         problems.is_empty(),
-        "use an entry of featureops_proto::internal::levels: {problems:#?}"
+        "write for the current level, and let `State::can_store` refuse what must wait: {problems:#?}"
     );
 }
 

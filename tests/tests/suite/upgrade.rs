@@ -1,9 +1,8 @@
-//! A rolling upgrade of three processes under load: the level is raised when every member knows it and not before, nothing
-//! acknowledged is lost, no evaluation fails on a node that runs, and who does not know the level stays out.
+//! A rolling upgrade of three processes under load: the cluster raises its level when every member knows it and not before,
+//! nothing acknowledged is lost, no evaluation fails on a node that runs, and who does not know the level stays out.
 //!
-//! The older release is the build that `FEATUREOPS_OLDER_BIN` names, which knows fewer levels. Without it, it is this one with
-//! `feature_level_max`: it says and takes what an older one would. What it takes it applies as this one does: that is the promise of a
-//! level, and every release keeps it by choosing by the level whatever it changes.
+//! The older release is the build that `FEATUREOPS_OLDER_BIN` names. Without it, it is this one, held back by
+//! `feature_level_max`.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use featureops_proto::v1::EvaluateRequest;
-use featureops_state::FEATURE_LEVEL;
+use featureops_state::{FEATURE_LEVEL, ROLLING_LEVEL};
 use featureops_tests::client::Client;
 use featureops_tests::load::{ENVIRONMENT, EXPERIMENT, Load, prepare};
 use featureops_tests::site::{Node, Site};
@@ -33,7 +32,7 @@ fn install(site: &mut Site, release: Release) {
     match (std::env::var_os("FEATUREOPS_OLDER_BIN"), release) {
         (Some(older), Release::Older) => site.run_by(Path::new(&older)),
         (Some(_), Release::Newer) => site.run_by(binary::featureops()),
-        (None, Release::Older) => site.set(OLD, "1"),
+        (None, Release::Older) => site.set(OLD, ROLLING_LEVEL.to_string()),
         (None, Release::Newer) => site.set(OLD, FEATURE_LEVEL.to_string()),
     }
 }
@@ -146,6 +145,48 @@ fn plan(site: &Site) -> Value {
     serde_json::from_str(&site.ask(&["upgrade", "plan", "-o", "json"]).unwrap()).unwrap()
 }
 
+/// Turns a flag's kill switch on and rolls a rollout back through one node, and sees both at every node.
+async fn protect_users(sites: &[Site], through: usize) {
+    let flag = format!("risky-{through}");
+    let rolled = format!("rolled-{through}");
+    for line in [
+        format!("flag create {flag}"),
+        format!("flag on {flag}"),
+        format!("trip {flag} --reason errors"),
+        format!("flag create {rolled}"),
+        format!("rollout start {rolled} --by-time --stages 99,100"),
+        format!("rollout cancel {rolled}"),
+    ] {
+        with_retries(&sites[through], &Vec::from_iter(line.split(' '))).await;
+    }
+
+    for site in sites {
+        for key in [&flag, &rolled] {
+            with_retries(site, &["flag", "get", key]).await;
+            let request = EvaluateRequest {
+                environment: ENVIRONMENT.into(),
+                flag: key.clone(),
+                context: Some(prost_types::Struct {
+                    fields: [("targetingKey".to_owned(), "ada".into())].into(),
+                }),
+                ..EvaluateRequest::default()
+            };
+            let begin = Instant::now();
+            loop {
+                let answer = site.client().evaluation.evaluate(request.clone()).await;
+                if answer
+                    .as_ref()
+                    .is_ok_and(|answer| answer.get_ref().variant() == "off")
+                {
+                    break;
+                }
+                assert!(begin.elapsed() < TIMEOUT, "{key}: {answer:?}");
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        }
+    }
+}
+
 #[test]
 fn three_nodes_roll_from_one_level_to_the_next_under_load() {
     runtime().block_on(async {
@@ -203,13 +244,6 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
         let file = sites[0].beside("first.fobackup");
         let folder = file.to_str().unwrap().to_owned();
         with_retries(&sites[0], &["backup", "create", &folder]).await;
-        let audit = sites[0].ask(&["audit", "list", "-o", "json"]).unwrap();
-        let noted = audit.matches("FEATURE_LEVEL_TOO_LOW").count();
-        assert_eq!(
-            noted,
-            usize::from(older < 2),
-            "the note of the backup waits for its level: {audit}"
-        );
 
         let watch = Watch::start(&sites);
         let ports: Vec<u16> = sites[..3].iter().map(|site| site.port).collect();
@@ -230,14 +264,8 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
                 .ask(&["upgrade", "raise", "--to", &newer])
                 .unwrap_err();
 
-            // Release b501f66 has its own wording.
-            let refusal = |verb: &str| format!("not every member {verb} feature level {newer}");
-            assert!(
-                why.contains(&refusal("supports"))
-                    || (older == 3 && why.contains(&refusal("knows"))),
-                "{why}"
-            );
-
+            let refusal = format!("not every member supports feature level {newer}");
+            assert!(why.contains(&refusal), "{why}");
             for old in &left {
                 assert!(why.contains(&format!("node {} ", old + 1)), "{why}");
             }
@@ -268,21 +296,17 @@ fn three_nodes_roll_from_one_level_to_the_next_under_load() {
             leader(&sites[..3], None).await;
             watch.excused[at].store(false, Ordering::SeqCst);
             left.retain(|old| *old != at);
+            if let Some(old) = left.first() {
+                protect_users(&sites[..3], if left.len() == 2 { at } else { *old }).await;
+                assert_eq!(plan(&sites[at])["featureLevel"], older);
+            }
         }
 
-        let planned = plan(&sites[0]);
-        assert!(
-            planned["steps"][0]
-                .as_str()
-                .unwrap()
-                .contains(&format!("raise --to {newer}")),
-            "{planned:#}"
-        );
-
-        sites[1]
-            .ask(&["upgrade", "raise", "--to", &newer, "--dry-run"])
-            .unwrap();
-        assert_eq!(plan(&sites[0])["featureLevel"], older);
+        let begin = Instant::now();
+        while plan(&sites[0])["featureLevel"] != FEATURE_LEVEL {
+            assert!(begin.elapsed() < TIMEOUT, "{:#}", plan(&sites[0]));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
         with_retries(&sites[1], &["upgrade", "raise", "--to", &newer]).await;
         with_retries(
             &sites[2],

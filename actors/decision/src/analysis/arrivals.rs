@@ -134,7 +134,6 @@ pub fn wait_from_start(users: f64, daily: &[f64], alpha: f64) -> Option<Wait> {
 }
 
 /// The users whom a test enrolls in its first `days`. `None` unless arrivals fall.
-#[doc(hidden)]
 #[must_use]
 pub fn users_within(days: usize, daily: &[f64]) -> Option<f64> {
     Decline::fit(daily)?;

@@ -86,7 +86,6 @@ pub fn rule(evidence: &Evidence<'_>) -> Ruling {
 
 /// The reason for an outcome. A mixed result has none here, and is reported as the harm that it is.
 #[must_use]
-#[doc(hidden)]
 pub fn explain(outcome: Outcome, evidence: &Evidence<'_>) -> Ruling {
     let first = |holds: fn(&Guarded) -> bool| evidence.guards.iter().position(holds).unwrap_or(0);
     match (outcome, evidence.power) {

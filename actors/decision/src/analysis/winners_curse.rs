@@ -15,14 +15,12 @@ const FAR: f64 = 8.0;
 ///
 /// A test that stops when it first reaches `z` overstates the effect by a factor of about 1 + 2 / z².
 /// The simulation of daily looks below checks that.
-#[doc(hidden)]
 #[must_use]
 pub fn planning_share(z: f64) -> f64 {
     1.0 / (1.0 + 2.0 / (z * z))
 }
 
 /// The lift to plan for. `None` unless the variant differs significantly from control.
-#[doc(hidden)]
 #[must_use]
 pub fn planning_lift(cell: &MetricCell) -> Option<f64> {
     let share = planning_share(cell.difference? / cell.standard_error?);

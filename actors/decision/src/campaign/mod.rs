@@ -53,7 +53,6 @@ pub struct Situation {
 
 /// Whether the open round would end if its result were fresh.
 #[must_use]
-#[doc(hidden)]
 pub fn awaits_fresh_sums(situation: &Situation) -> bool {
     let Some(inputs) = situation
         .inputs
@@ -88,7 +87,6 @@ pub fn next(situation: &Situation) -> Step {
 }
 
 /// Like [`next`], with the parts of a status that ends with a time. `timed_hold` has those parts of the situation's hold.
-#[doc(hidden)]
 #[must_use]
 pub fn next_with_time(
     situation: &Situation,

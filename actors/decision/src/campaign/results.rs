@@ -7,17 +7,17 @@ use featureops_proto::v1::{
     Campaign, CampaignLift, CampaignResults, CampaignRound, CampaignScorecard, DecisionInputs,
 };
 
-use super::holdout;
 use super::lift::{self, lead};
 use crate::assessment::USERS_MIN;
+use crate::inputs;
 use crate::inputs::variant;
 use crate::result::Judgement;
+use crate::result::judge;
 use crate::result::table::Row;
-use crate::rules::judge;
 
 /// Whether the arm is neither control nor the holdout.
 pub(super) fn is_new(inputs: &DecisionInputs, arm: usize) -> bool {
-    arm > 0 && holdout::arm(inputs) != Some(arm)
+    arm > 0 && inputs::holdout_arm(inputs) != Some(arm)
 }
 
 /// The variants without a verdict, ordered by their lead among all users. The lifts may rest on only some of those.
@@ -112,7 +112,7 @@ pub fn of_round(inputs: &DecisionInputs) -> CampaignResults {
             .extend(lift.filter(is_bounded).map(|lift| (name, lift)));
     }
 
-    let over_holdout = holdout::arm(inputs).and_then(|arm| found.between([arm, 0]));
+    let over_holdout = inputs::holdout_arm(inputs).and_then(|arm| found.between([arm, 0]));
     results.holdout = over_holdout
         .and_then(|(estimate, interval)| lift::of(row, &estimate, interval))
         .filter(is_bounded);

@@ -21,7 +21,7 @@ use super::{results, selection};
 use crate::assessment::{ArmVerdict, USERS_MIN};
 use crate::inputs::{fewest_users, follow_up, is_fresh, is_left_out, variant};
 use crate::result::Judgement;
-use crate::rules::judge;
+use crate::result::judge;
 
 /// Nothing is screened out before this share of the minimum duration, or of the follow-up if that is longer.
 const SHORTEST_ROUND: f64 = 2.0 / 7.0;

@@ -234,7 +234,6 @@ impl Plan {
 
     /// Whether only generated variants could fill the round.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         self.runoffs.is_empty() && self.preferred.is_empty() && self.retired.is_empty()
     }

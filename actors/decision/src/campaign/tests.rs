@@ -5,7 +5,7 @@ use featureops_proto::v1::{self, CampaignResults};
 
 use super::*;
 use crate::chance::Chance;
-use crate::verdict::assess;
+use crate::result::assess;
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -170,7 +170,7 @@ fn a_fruitless_campaign_rests_unless_its_lift_fades() {
 #[test]
 fn the_bandit_leaves_the_holdout_alone() {
     let inputs = with_conversions(300);
-    let wanted = crate::policy::bandit::allocation(&inputs, &assess(&inputs).unwrap())
+    let wanted = crate::policies::bandit::allocation(&inputs, &assess(&inputs).unwrap())
         .unwrap()
         .unwrap()
         .weights;

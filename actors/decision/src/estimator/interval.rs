@@ -31,20 +31,8 @@ pub(crate) struct Test {
     /// Over all looks and treatments.
     pub alpha: f64,
     pub look: Look,
-    pub margin: Margin,
-}
-
-/// What conversions that have not happened yet could explain. It widens the intervals on both sides.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Margin {
-    /// In the metric's unit.
-    Amount(f64),
-    /// Of the larger mean.
-    Share(f64),
-}
-
-impl Margin {
-    pub const NONE: Self = Self::Amount(0.0);
+    /// What conversions that have not happened yet could explain, in the metric's unit. It widens the intervals on both sides.
+    pub margin: f64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -73,7 +61,7 @@ impl Test {
             variants,
             alpha: ALPHA,
             look: Look::Any,
-            margin: Margin::NONE,
+            margin: 0.0,
         }
     }
 
@@ -118,11 +106,8 @@ impl Test {
             .filter(|ratio| *ratio > 0.0 && effect.variance > 0.0)?;
         let error = libm::sqrt(effect.variance);
         let critical = self.critical(found.effective_users);
-        let [base, other] = found.means;
-        let margin = match self.margin {
-            Margin::Amount(amount) => amount,
-            Margin::Share(share) => share * base.abs().max(other.abs()),
-        };
+        let [base, _] = found.means;
+        let margin = self.margin;
 
         let z = (effect.estimate.abs() - margin).max(0.0) / error;
         let ln_evidence = libm::log(self.share())
@@ -165,10 +150,7 @@ impl Test {
     pub fn detectable(&self, found: &Estimate, growth: f64) -> Option<f64> {
         let critical = self.critical(found.effective_users * growth);
         let [base, _] = found.means;
-        let margin = match self.margin {
-            Margin::Amount(amount) => amount / base.abs(),
-            Margin::Share(share) => share,
-        };
+        let margin = self.margin / base.abs();
         let lift =
             (critical + POWER_Z) * libm::sqrt(found.effect.variance / growth) / base.abs() + margin;
         Some(lift).filter(|lift| lift.is_finite() && found.effect.variance > 0.0)

@@ -1,53 +1,84 @@
 //! The one estimator on the ledger's sums, for guardrails, ramps and bandits. They never wait for the history, but the same
 //! sums give them the same estimate as the result.
 
+use std::ops::Range;
+
 use featureops_proto::v1::{self, MetricSums, SumsGroup};
 
 use super::{Difference, Estimate, estimate, quasi_variances};
 use crate::cells::{Cell, Table, arm_totals};
 use crate::error::InputError;
-use crate::means::{Adjusted, AdjustedArm, Cohorts, Contrast, Estimator};
-use crate::moments::{Scope, table};
+use crate::means::{Adjusted, AdjustedArm, Contrast};
+use crate::moments::table;
 use crate::sums;
 
-pub(crate) const ESTIMATOR: Estimator = Estimator {
-    name: "by users",
-    cohorts,
-};
+/// One metric's cohorts of the running generation that have users, oldest first.
+pub(crate) struct Cohorts {
+    pub table: Table,
+    /// Has a group for each row of the table.
+    sums: MetricSums,
+}
 
-/// A phase is one generation, and forgets none of its cohorts, so all scopes are the same.
-fn cohorts(
+impl Cohorts {
+    pub fn of(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Result<Self, InputError> {
+        let table = table(inputs, metric)?;
+        let mut sums = sums::of_ledger(inputs, metric, sums::metric(metric))?;
+        let mut is_current = inputs
+            .strata
+            .iter()
+            .map(|stratum| stratum.generation == inputs.generation);
+
+        sums.groups.retain(|group| {
+            is_current.next() == Some(true) && group.cells.iter().any(|cell| cell.users > 0)
+        });
+        Ok(Self { table, sums })
+    }
+
+    /// The arms' means over a range of cohorts; `None` without users.
+    pub fn means(&self, range: Range<usize>) -> Option<Adjusted> {
+        let groups = self.sums.groups.get(range.clone()).unwrap_or_default();
+        let table = Table {
+            strata: self.table.strata.get(range).unwrap_or_default().to_vec(),
+            ..self.table
+        };
+        adjusted(&self.sums, &Vec::from_iter(groups), &table)
+    }
+
+    /// The means from this cohort on.
+    pub fn since(&self, first: usize) -> Option<Adjusted> {
+        self.means(first..self.table.strata.len())
+    }
+}
+
+/// The arms' means over the running generation; `None` without users.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn means(
     inputs: &v1::DecisionInputs,
     metric: &v1::MetricInput,
-    _: Scope,
-) -> Result<Cohorts, InputError> {
-    let all = table(inputs, metric, Scope::Generation)?;
-    let mut sums = sums::of_ledger(inputs, metric, sums::metric(metric))?;
-    let mut is_current = inputs
-        .strata
-        .iter()
-        .map(|stratum| stratum.generation == inputs.generation);
+) -> Result<Option<Adjusted>, InputError> {
+    Ok(Cohorts::of(inputs, metric)?.since(0))
+}
 
-    sums.groups.retain(|group| {
-        is_current.next() == Some(true) && group.cells.iter().any(|cell| cell.users > 0)
-    });
-    let table = all.clone();
-    let means = move |range: std::ops::Range<usize>| {
-        let groups: Vec<&SumsGroup> = sums
-            .groups
-            .get(range.clone())
-            .into_iter()
-            .flatten()
-            .collect();
-
-        let strata = all.strata.get(range).map(<[_]>::to_vec).unwrap_or_default();
-        Ok(means(&sums, &groups, &Table { strata, ..all }))
+/// Control's mean and the variance of one user, without covariates: what a next experiment is sized by. `None` if control has
+/// no users.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn baseline(
+    inputs: &v1::DecisionInputs,
+    metric: &v1::MetricInput,
+) -> Result<Option<(f64, f64)>, InputError> {
+    let plain = v1::DecisionInputs {
+        covariates: Vec::new(),
+        ..inputs.clone()
     };
 
-    Ok(Cohorts {
-        table,
-        means: Box::new(means),
-    })
+    Ok(means(&plain, metric)?.and_then(|found| {
+        let control = found.arms.first().filter(|arm| arm.units > 0.0)?;
+        Some((control.mean, found.unit_variance))
+    }))
 }
 
 /// The users of some cells, their mean, and their sum of squares about it.
@@ -73,7 +104,7 @@ pub(crate) fn contrast(found: &Estimate) -> Contrast {
 }
 
 /// `table` has the same users as `groups`. An arm that cannot be compared with control keeps its plain mean.
-fn means(sums: &MetricSums, groups: &[&SumsGroup], table: &Table) -> Option<Adjusted> {
+fn adjusted(sums: &MetricSums, groups: &[&SumsGroup], table: &Table) -> Option<Adjusted> {
     let totals = arm_totals(table);
     let (users, mean, _) = Some(pooled(&totals)).filter(|(users, ..)| *users > 0.0)?;
     let unit_variance = table
@@ -94,7 +125,6 @@ fn means(sums: &MetricSums, groups: &[&SumsGroup], table: &Table) -> Option<Adju
             units: cell.units,
             mean: cell.mean,
             variance,
-            linked: false,
         }
     };
 
@@ -137,7 +167,6 @@ fn means(sums: &MetricSums, groups: &[&SumsGroup], table: &Table) -> Option<Adju
             *arm = AdjustedArm {
                 mean,
                 variance,
-                linked: true,
                 ..*arm
             };
         }

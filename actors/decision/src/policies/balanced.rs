@@ -19,7 +19,7 @@ use crate::inputs::{
     direction, holdout_arm, is_excluded, is_left_out, is_retired, treatments, variant,
 };
 use crate::number::number;
-use crate::records::{reallocation, sentence};
+use crate::records::sentence;
 use crate::result::Judgement;
 use crate::result::table::Row;
 use crate::weights::{WHOLE, moved};
@@ -240,13 +240,7 @@ pub(crate) fn decide(
         some => some.iter().map(step).collect::<Vec<_>>().join(", "),
     };
 
-    let mut decision = before.record(
-        POLICY,
-        reallocation,
-        Proposal { shares, reason },
-        weights,
-        state,
-    )?;
+    let mut decision = before.record(POLICY, Proposal { shares, reason }, weights, state)?;
 
     for arm in
         treatments(inputs).filter(|arm| suspects.contains(arm) || found.assessment.is_held(*arm))

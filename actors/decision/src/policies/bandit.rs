@@ -9,10 +9,10 @@ use featureops_proto::v1;
 use crate::assessment::{Assessment, is_contradicted};
 use crate::beliefs::Beliefs;
 use crate::error::InputError;
-use crate::inputs::is_excluded;
+use crate::inputs::{confirmation, is_excluded};
 use crate::number::number;
 use crate::posteriors::SHARPNESS;
-use crate::records::{Allocation, Recorder, sentence, state_drift};
+use crate::records::{Allocation, reallocation, sentence, state_drift};
 use crate::weights::{Bounds, WHOLE, bounds_of, keep_holdout, moved};
 
 /// Name and version in the records.
@@ -119,7 +119,7 @@ pub(crate) fn bounded(
 
 /// Whether a confirmation phase, or too many cohorts in this minute, forbid a reallocation.
 pub(super) fn must_wait(inputs: &v1::DecisionInputs) -> bool {
-    inputs.optimizer.as_ref().is_none_or(|optimizer| {
+    inputs.optimizer.as_ref().is_some_and(|optimizer| {
         let paced = inputs
             .strata
             .last()
@@ -128,7 +128,7 @@ pub(super) fn must_wait(inputs: &v1::DecisionInputs) -> bool {
                 .log_time_ms
                 .saturating_sub(optimizer.last_reallocation_ms)
                 < SLOW_PACE_MS;
-        paced || optimizer.confirmation.is_some()
+        paced || confirmation(inputs).is_some()
     })
 }
 
@@ -136,10 +136,9 @@ pub(super) fn must_wait(inputs: &v1::DecisionInputs) -> bool {
 ///
 /// # Errors
 /// When the inputs are inconsistent.
-pub(crate) fn decide(
+pub fn decide(
     inputs: &v1::DecisionInputs,
     assessment: &Assessment,
-    recorder: Recorder,
 ) -> Result<Option<v1::Decision>, InputError> {
     let Some(beliefs) = &assessment.beliefs else {
         return Ok(None);
@@ -153,7 +152,7 @@ pub(crate) fn decide(
         return Ok(None);
     };
 
-    let mut decision = recorder(inputs, &wanted)?;
+    let mut decision = reallocation(inputs, &wanted)?;
     POLICY.clone_into(&mut decision.policy);
     for new_threshold in [
         number("exploration", beliefs.exploration),
@@ -165,7 +164,7 @@ pub(crate) fn decide(
         decision.thresholds.push(new_threshold);
     }
 
-    state_drift(inputs, beliefs, &mut decision);
+    state_drift(beliefs, &mut decision);
     if beliefs.dropped > 0 {
         decision
             .statistics

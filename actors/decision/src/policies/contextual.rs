@@ -103,7 +103,10 @@ fn check_ready(evidence: &Evidence<'_>) -> Result<(), Hold> {
 }
 
 /// The personalized arm against the whole holdback, then against each variant. Groups with too few users are left out.
-pub(crate) fn lifts(inputs: &v1::DecisionInputs) -> Result<Vec<v1::PolicyLift>, InputError> {
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn lifts(inputs: &v1::DecisionInputs) -> Result<Vec<v1::PolicyLift>, InputError> {
     let primary = metric_of(inputs, v1::Role::Primary)?;
     let all = sums::of_ledger(inputs, primary, sums::metric(primary))?;
     let last = inputs.arms.len() - 1;

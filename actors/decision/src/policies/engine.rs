@@ -5,7 +5,6 @@ use featureops_proto::v1::bandit_settings::Algorithm;
 
 use super::evidence::{Evidence, Hold, Policy};
 use super::{balanced, bandit, contextual, greedy, sampling, search};
-use crate::records::Recorder;
 use crate::weights::moved;
 
 /// Every reallocation starts a cohort, so smaller ones are not made.
@@ -47,9 +46,8 @@ impl Evidence<'_> {
     ///
     /// # Errors
     /// Why the current allocation stays.
-    pub(crate) fn decide_with(
+    pub fn decide(
         &self,
-        recorder: Recorder,
         fit: impl FnOnce() -> v1::PolicyState,
     ) -> Result<Option<v1::Decision>, Hold> {
         if self.must_wait() {
@@ -81,7 +79,6 @@ impl Evidence<'_> {
         }
         Ok(Some(self.record(
             self.policy().name(),
-            recorder,
             proposal,
             weights,
             next.state.clone(),

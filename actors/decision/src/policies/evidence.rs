@@ -10,7 +10,7 @@ use crate::beliefs::Beliefs;
 use crate::error::InputError;
 use crate::inputs::{configuration, is_excluded};
 use crate::number::number;
-use crate::records::{Allocation, Recorder, sentence, state_drift};
+use crate::records::{Allocation, reallocation, sentence, state_drift};
 use crate::weights::{Bounds, WHOLE, moved};
 
 const REFIT_MIN_MS: i64 = 3_000;
@@ -192,7 +192,6 @@ impl<'a> Evidence<'a> {
     pub(super) fn record(
         &self,
         name: &str,
-        recorder: Recorder,
         proposal: Proposal,
         weights: Vec<u32>,
         state: v1::PolicyState,
@@ -217,9 +216,9 @@ impl<'a> Evidence<'a> {
             weights,
         };
 
-        let mut decision = recorder(self.inputs, &allocation)?;
+        let mut decision = reallocation(self.inputs, &allocation)?;
         if let Some(beliefs) = beliefs {
-            state_drift(self.inputs, beliefs, &mut decision);
+            state_drift(beliefs, &mut decision);
         }
         let version = self.state.version.saturating_add(1);
         decision

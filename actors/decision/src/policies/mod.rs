@@ -3,15 +3,15 @@
 //! fails with an error that names the policy.
 
 pub(crate) mod balanced;
-pub(crate) mod bandit;
-pub(crate) mod contextual;
+pub mod bandit;
+pub mod contextual;
 pub(crate) mod ending;
 pub(crate) mod engine;
-pub(crate) mod evidence;
+pub mod evidence;
 pub(crate) mod greedy;
-pub(crate) mod promotion;
-pub(crate) mod ramp;
+pub mod promotion;
+pub mod ramp;
 pub(crate) mod removal;
 pub(crate) mod sampling;
-pub(crate) mod search;
-pub(crate) mod trip;
+pub mod search;
+pub mod trip;

@@ -10,6 +10,7 @@
 //! It may start on an early reading, but a promotion always needs the verdict, each guardrail's window and fresh sums.
 //! Once enrollment is closed there are no new users to confirm on, so the promotion waits for only those and the minimum duration.
 //! Under the autopilot, a winner whose newest third of users agrees ships at its verdict. That is checked once in a phase.
+//! An experiment without phases only proposes its winner.
 
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::{timestamp, v1};
@@ -17,12 +18,12 @@ use featureops_proto::{timestamp, v1};
 use crate::assessment::{ArmVerdict, Assessment, P_BEST_MIN, USERS_MIN};
 use crate::error::InputError;
 use crate::inputs::{
-    configuration, is_balanced, is_direct_autopilot, is_excluded, is_fresh, is_from_history,
-    variant,
+    auto_promotes, configuration, confirmation, is_balanced, is_direct_autopilot, is_excluded,
+    is_fresh, is_from_history, variant,
 };
 use crate::number::number;
 use crate::records::{common, sentence};
-use crate::result::Judgement;
+use crate::result::{Judgement, judge};
 use crate::weights::{WHOLE, bounds_of, keep_holdout, moved};
 
 /// Name and version in the records.
@@ -43,65 +44,22 @@ pub enum Step {
     Decide(Box<v1::Decision>),
 }
 
-/// What the steps rest on: the result, or for a replay the first engine's estimates.
-pub(crate) trait Basis {
-    fn assessment(&self) -> &Assessment;
-
-    /// The evidence for an arm, and its probability of being best, among the users that a bandit may look at. The evidence
-    /// is 0 while a verdict is more than `within_ms` away.
-    fn early_lead(&self, arm: usize, within_ms: i64) -> Result<(f64, f64), InputError>;
-
-    /// Among users who enrolled during the confirmation: the size of the smaller arm, and the lead in standard errors.
-    /// With `is_complete`, among those who have had time to convert, if the arms convert at different speeds.
-    fn lead_among_new_users(
-        &self,
-        arm: usize,
-        is_complete: bool,
-    ) -> Result<Option<(u64, f64)>, InputError>;
-
-    /// Whether the arm harms a metric other than the primary one.
-    fn is_harmful(&self, arm: usize) -> bool;
-
-    /// Whether the arm may do harm, so that its confirmation must not take the traffic of other treatments.
-    fn must_yield(&self, _arm: usize) -> bool {
-        false
-    }
-
-    /// What a confirmed winner still waits for.
-    fn obstacle(&self) -> Option<String>;
-
-    /// The sentence that a decision records about the arm.
-    fn summary(&self, verdict: &ArmVerdict) -> String;
-
-    /// The record of a promotion, without its reason and confirmation.
-    fn promotion(&self, winner: &ArmVerdict) -> Result<v1::Decision, InputError>;
-}
-
+/// What the steps rest on.
 struct Judged<'a> {
     inputs: &'a v1::DecisionInputs,
     found: &'a Judgement,
     is_fresh: bool,
 }
 
-impl Basis for Judged<'_> {
-    fn assessment(&self) -> &Assessment {
-        &self.found.assessment
+impl Judged<'_> {
+    /// The evidence for an arm, and its probability of being best, among the users that a bandit may look at. The evidence
+    /// is 0 while a verdict is more than `within_ms` away.
+    fn early_lead(&self, arm: usize, within_ms: i64) -> (f64, f64) {
+        self.found
+            .early_lead(arm, self.inputs.log_time_ms, within_ms)
     }
 
-    fn early_lead(&self, arm: usize, within_ms: i64) -> Result<(f64, f64), InputError> {
-        Ok(self
-            .found
-            .early_lead(arm, self.inputs.log_time_ms, within_ms))
-    }
-
-    fn lead_among_new_users(
-        &self,
-        arm: usize,
-        is_complete: bool,
-    ) -> Result<Option<(u64, f64)>, InputError> {
-        Ok(self.found.lead_among_new_users(arm, is_complete))
-    }
-
+    /// Whether the arm harms a metric other than the primary one.
     fn is_harmful(&self, arm: usize) -> bool {
         self.found
             .harmed
@@ -109,10 +67,12 @@ impl Basis for Judged<'_> {
             .is_some_and(|rows| !rows.is_empty())
     }
 
+    /// Whether the arm may do harm, so that its confirmation must not take the traffic of other treatments.
     fn must_yield(&self, arm: usize) -> bool {
         self.found.yields_to_others(self.inputs, arm)
     }
 
+    /// What a confirmed winner still waits for.
     fn obstacle(&self) -> Option<String> {
         let lost = self.found.lost_metrics();
         if !lost.is_empty() {
@@ -155,7 +115,7 @@ impl Basis for Judged<'_> {
         ))
     }
 
-    // Decisions record this wording, so changing it needs a new engine version.
+    /// The sentence that a decision records about the arm. Changing its wording needs a new engine version.
     fn summary(&self, arm_verdict: &ArmVerdict) -> String {
         let name = variant(self.inputs, arm_verdict.arm);
         let Some(row) = self.found.primary() else {
@@ -188,6 +148,7 @@ impl Basis for Judged<'_> {
         }
     }
 
+    /// The record of a promotion, without its reason and confirmation.
     fn promotion(&self, winner: &ArmVerdict) -> Result<v1::Decision, InputError> {
         let inputs = self.inputs;
         let result = &self.found.result;
@@ -241,7 +202,6 @@ impl Basis for Judged<'_> {
         }
 
         if !self.found.doubtful.is_empty() {
-            // Only inputs from feature level 8 on have a coverage, so earlier decisions keep their wording.
             let has_loads = result.metrics.iter().any(|row| row.coverage.is_some());
             let evidence = if has_loads {
                 "which complete data do not confirm yet"
@@ -288,7 +248,6 @@ impl Basis for Judged<'_> {
 ///
 /// # Errors
 /// When the inputs are inconsistent.
-#[doc(hidden)]
 pub fn next_for(inputs: &v1::DecisionInputs, found: &Judgement) -> Result<Step, InputError> {
     let judged = Judged {
         inputs,
@@ -301,7 +260,7 @@ pub fn next_for(inputs: &v1::DecisionInputs, found: &Judgement) -> Result<Step, 
 /// Whether a winner may still ship without a confirmation.
 pub(crate) fn may_ship_directly(inputs: &v1::DecisionInputs) -> bool {
     let is_open = |optimizer: &v1::OptimizerInputs| {
-        optimizer.auto_promote && !optimizer.had_confirmation && !optimizer.enrollment_closed
+        auto_promotes(inputs) && !optimizer.had_confirmation && !optimizer.enrollment_closed
     };
     is_direct_autopilot(inputs) && inputs.optimizer.as_ref().is_some_and(is_open)
 }
@@ -358,14 +317,11 @@ fn direct_step(judged: &Judged<'_>) -> Result<Option<Step>, InputError> {
 }
 
 /// Whether an automatic promotion waits only for a new scan of the history.
-pub(crate) fn awaits_fresh_sums(
-    inputs: &v1::DecisionInputs,
-    judge: impl FnOnce() -> Result<Judgement, InputError>,
-) -> bool {
-    let is_confirming = inputs.optimizer.as_ref().is_some_and(is_last_step);
-    is_confirming
+#[must_use]
+pub fn awaits_fresh_sums(inputs: &v1::DecisionInputs) -> bool {
+    is_last_step(inputs)
         && !is_fresh(inputs)
-        && judge()
+        && judge(inputs)
             .and_then(|found| step(inputs, &Judged { inputs, found: &found, is_fresh: true }))
             .is_ok_and(
                 |step| matches!(step, Step::Decide(decision) if decision.action() == v1::decision::Action::Promote),
@@ -380,41 +336,42 @@ fn may_promote(inputs: &v1::DecisionInputs) -> bool {
 }
 
 /// Whether a promotion that is decided now needs no approval.
-pub(crate) fn is_last_step(optimizer: &v1::OptimizerInputs) -> bool {
-    optimizer.confirmation.is_some() || optimizer.enrollment_closed && optimizer.auto_promote
+pub(crate) fn is_last_step(inputs: &v1::DecisionInputs) -> bool {
+    let optimizer = inputs.optimizer.as_ref();
+    let is_closed = optimizer.is_some_and(|optimizer| optimizer.enrollment_closed);
+    confirmation(inputs).is_some() || is_closed && auto_promotes(inputs)
 }
 
-pub(crate) fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Step, InputError> {
-    let Some(optimizer) = &inputs.optimizer else {
-        return Ok(Step::None);
-    };
+fn step(inputs: &v1::DecisionInputs, judged: &Judged<'_>) -> Result<Step, InputError> {
     if !may_promote(inputs) {
         return Ok(Step::None);
     }
-    if let Some(phase) = &optimizer.confirmation {
-        return confirm(inputs, optimizer, phase, basis);
+    if let Some((optimizer, phase)) = inputs.optimizer.as_ref().zip(confirmation(inputs)) {
+        return confirm(inputs, optimizer, phase, judged);
     }
-    let winner = match basis.assessment().winner() {
-        None if optimizer.auto_promote && !optimizer.enrollment_closed => {
-            early_winner(inputs, optimizer, basis)?
-        }
-        winner => winner,
-    };
-
     if inputs.policy() == v1::experiment::Policy::Ramp {
         return Ok(Step::None);
     }
+
+    let winner = judged.found.assessment.winner();
+    let optimizer = match (&inputs.optimizer, winner) {
+        (Some(optimizer), _) if auto_promotes(inputs) => optimizer,
+        (_, Some(winner)) => return promote(inputs, judged, winner, None),
+        (_, None) => return Ok(Step::None),
+    };
+
+    let winner = match winner {
+        None if !optimizer.enrollment_closed => early_winner(inputs, optimizer, judged),
+        winner => winner,
+    };
     let Some(winner) = winner else {
         return Ok(Step::None);
     };
-    if !optimizer.auto_promote {
-        return promote(inputs, basis, winner, None);
-    }
     if optimizer.enrollment_closed {
-        return promote_closed(inputs, optimizer, basis, winner);
+        return promote_closed(inputs, optimizer, judged, winner);
     }
     let name = variant(inputs, winner.arm);
-    if basis.must_yield(winner.arm) {
+    if judged.must_yield(winner.arm) {
         return Ok(Step::Wait(format!(
             "{name} leads, but another metric looks worse under it"
         )));
@@ -443,7 +400,7 @@ pub(crate) fn step(inputs: &v1::DecisionInputs, basis: &dyn Basis) -> Result<Ste
 
     let decision = phase_change(
         inputs,
-        basis,
+        judged,
         winner,
         weights,
         format!("confirm {name} at fixed weights"),
@@ -481,17 +438,17 @@ pub fn objection<'a>(
 fn early_winner<'a>(
     inputs: &v1::DecisionInputs,
     optimizer: &v1::OptimizerInputs,
-    basis: &'a dyn Basis,
-) -> Result<Option<&'a ArmVerdict>, InputError> {
+    judged: &Judged<'a>,
+) -> Option<&'a ArmVerdict> {
     if optimizer
         .bandit
         .as_ref()
         .is_some_and(v1::BanditSettings::is_search)
     {
-        return Ok(None);
+        return None;
     }
 
-    let assessment = basis.assessment();
+    let assessment = &judged.found.assessment;
     for arm_verdict in assessment
         .arms
         .iter()
@@ -499,29 +456,29 @@ fn early_winner<'a>(
     {
         if assessment.is_held(arm_verdict.arm)
             || is_excluded(inputs, arm_verdict.arm)
-            || basis.is_harmful(arm_verdict.arm)
-            || basis.must_yield(arm_verdict.arm)
+            || judged.is_harmful(arm_verdict.arm)
+            || judged.must_yield(arm_verdict.arm)
         {
             continue;
         }
 
-        let (evidence, p_best) = basis.early_lead(arm_verdict.arm, optimizer.confirmation_ms)?;
+        let (evidence, p_best) = judged.early_lead(arm_verdict.arm, optimizer.confirmation_ms);
         if p_best >= P_BEST_MIN && evidence >= assessment.ln_threshold {
-            return Ok(Some(arm_verdict));
+            return Some(arm_verdict);
         }
     }
 
-    Ok(None)
+    None
 }
 
 fn confirm(
     inputs: &v1::DecisionInputs,
     optimizer: &v1::OptimizerInputs,
     phase: &v1::Confirmation,
-    basis: &dyn Basis,
+    judged: &Judged<'_>,
 ) -> Result<Step, InputError> {
     let name = &phase.variant;
-    let assessment = basis.assessment();
+    let assessment = &judged.found.assessment;
     let candidate = assessment
         .arms
         .iter()
@@ -533,7 +490,7 @@ fn confirm(
     let ships = candidate.verdict == Verdict::Ship;
 
     // Evidence near the threshold wavers; that alone does not end the phase.
-    let (early, p_best) = basis.early_lead(candidate.arm, i64::MAX)?;
+    let (early, p_best) = judged.early_lead(candidate.arm, i64::MAX);
     let is_pending = candidate.verdict == Verdict::KeepRunning
         && early >= assessment.ln_threshold
         && p_best >= P_BEST_MIN;
@@ -541,14 +498,14 @@ fn confirm(
         || (extended && !ships && !is_pending);
     if faded
         || assessment.is_held(candidate.arm)
-        || basis.is_harmful(candidate.arm)
-        || basis.must_yield(candidate.arm)
+        || judged.is_harmful(candidate.arm)
+        || judged.must_yield(candidate.arm)
         || !optimizer.auto_promote
     {
         let reason = format!("end the confirmation of {name} without a promotion");
         return Ok(Step::Decide(Box::new(phase_change(
             inputs,
-            basis,
+            judged,
             candidate,
             inputs.weights.clone(),
             reason,
@@ -565,14 +522,16 @@ fn confirm(
         )));
     }
 
-    let (mut users, mut z) = basis
-        .lead_among_new_users(candidate.arm, false)?
+    let (mut users, mut z) = judged
+        .found
+        .lead_among_new_users(candidate.arm, false)
         .unwrap_or_default();
 
     // A winner that converts later never leads among the newest users. It can once they have had time to convert.
     if z < CONFIRMING_Z
-        && let Some(complete) = basis
-            .lead_among_new_users(candidate.arm, true)?
+        && let Some(complete) = judged
+            .found
+            .lead_among_new_users(candidate.arm, true)
             .filter(|(complete_users, _)| *complete_users >= USERS_MIN)
     {
         (users, z) = complete;
@@ -586,11 +545,11 @@ fn confirm(
     };
 
     if ships && (agree || (extended && strong && !disagree)) {
-        return match basis.obstacle() {
+        return match judged.obstacle() {
             Some(obstacle) => Ok(Step::Wait(format!(
                 "confirming {name} at fixed weights; {obstacle}"
             ))),
-            None => promote(inputs, basis, candidate, Some((users, z))),
+            None => promote(inputs, judged, candidate, Some((users, z))),
         };
     }
 
@@ -608,14 +567,14 @@ fn confirm(
 fn promote_closed(
     inputs: &v1::DecisionInputs,
     optimizer: &v1::OptimizerInputs,
-    basis: &dyn Basis,
+    judged: &Judged<'_>,
     winner: &ArmVerdict,
 ) -> Result<Step, InputError> {
     let name = variant(inputs, winner.arm);
     let earliest_ms = optimizer.earliest_promotion_ms;
     let too_soon = (inputs.log_time_ms < earliest_ms)
         .then(|| format!("it can ship at {}", timestamp(earliest_ms)));
-    if let Some(obstacle) = too_soon.or_else(|| basis.obstacle()) {
+    if let Some(obstacle) = too_soon.or_else(|| judged.obstacle()) {
         return Ok(Step::Wait(format!("{name} leads; {obstacle}")));
     }
     let policy = POLICY.to_owned();
@@ -623,13 +582,13 @@ fn promote_closed(
     Ok(Step::Decide(Box::new(v1::Decision {
         policy,
         reason,
-        ..basis.promotion(winner)?
+        ..judged.promotion(winner)?
     })))
 }
 
 fn phase_change(
     inputs: &v1::DecisionInputs,
-    basis: &dyn Basis,
+    judged: &Judged<'_>,
     candidate: &ArmVerdict,
     weights: Vec<u32>,
     reason: String,
@@ -642,11 +601,14 @@ fn phase_change(
         weights_before: inputs.weights.clone(),
         weights_after: weights,
         narrative: vec![sentence(
-            basis.summary(candidate),
+            judged.summary(candidate),
             &[&evidence, "ln_evidence_min"],
         )],
         statistics: vec![number(evidence, candidate.ln_evidence)],
-        thresholds: vec![number("ln_evidence_min", basis.assessment().ln_threshold)],
+        thresholds: vec![number(
+            "ln_evidence_min",
+            judged.found.assessment.ln_threshold,
+        )],
         reason,
         ..common(inputs)
     }
@@ -654,12 +616,12 @@ fn phase_change(
 
 fn promote(
     inputs: &v1::DecisionInputs,
-    basis: &dyn Basis,
+    judged: &Judged<'_>,
     winner: &ArmVerdict,
     confirmed: Option<(u64, f64)>,
 ) -> Result<Step, InputError> {
     let name = variant(inputs, winner.arm);
-    let mut decision = basis.promotion(winner)?;
+    let mut decision = judged.promotion(winner)?;
     POLICY.clone_into(&mut decision.policy);
     decision.reason = format!("{name} won; promoting it needs approval");
     if let Some((users, z)) = confirmed {

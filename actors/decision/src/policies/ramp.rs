@@ -14,10 +14,9 @@ use featureops_proto::v1;
 
 use crate::error::InputError;
 use crate::guardrails;
-use crate::inputs::variant;
-use crate::means::Estimator;
+use crate::inputs::{has_phases, variant};
 use crate::number::number;
-use crate::records::{common, percentage, primary_contrasts, sentence};
+use crate::records::{common, primary_contrasts, sentence};
 use crate::timing::span;
 use crate::weights::WHOLE;
 
@@ -166,9 +165,10 @@ pub fn standing(inputs: &v1::DecisionInputs) -> Result<Standing, InputError> {
         units: units.fold(0, u64::saturating_add),
         // A step needs at least one exposed unit.
         units_min: current.map_or(0, |step| step.minimum_units.max(1)),
-        approval: next
-            .and_then(|next| steps.get(next))
-            .is_none_or(|step| step.approval),
+        approval: !has_phases(inputs)
+            || next
+                .and_then(|next| steps.get(next))
+                .is_none_or(|step| step.approval),
     })
 }
 
@@ -176,12 +176,9 @@ pub fn standing(inputs: &v1::DecisionInputs) -> Result<Standing, InputError> {
 ///
 /// # Errors
 /// When the inputs are inconsistent; never panics.
-pub(crate) fn decide(
-    inputs: &v1::DecisionInputs,
-    estimator: Estimator,
-) -> Result<Verdict, InputError> {
+pub fn decide(inputs: &v1::DecisionInputs) -> Result<Verdict, InputError> {
     let standing = standing(inputs)?;
-    let judgements = guardrails::judge(inputs, estimator)?;
+    let judgements = guardrails::judge(inputs)?;
     let next = standing.next.and_then(|next| inputs.ramp_steps.get(next));
     let mut waits = Vec::new();
     if inputs.log_time_ms < standing.hold_until_ms {
@@ -259,7 +256,7 @@ pub(crate) fn record(
         number("units_min", standing.units_min as f64),
     ];
 
-    let share = percentage(before);
+    let share = featureops_proto::internal::number::share(before);
     let time = span(standing.held_ms / 60_000);
     let text = format!(
         "'{name}' had {share} of traffic for {time}, and has {} users.",

@@ -6,22 +6,21 @@ use featureops_proto::v1;
 
 use super::evidence::Evidence;
 use super::{bandit, trip};
-use crate::assessment::Assessment;
 use crate::error::InputError;
-use crate::harms::Guardrails;
-use crate::inputs::{is_dropped, is_left_out, treatments, variant};
-use crate::records::{reallocation, sentence};
+use crate::inputs::{is_direct_autopilot, is_dropped, is_left_out, treatments, variant};
+use crate::records::sentence;
+use crate::result::assess;
 
 /// Name and version in the records.
 pub(crate) const POLICY: &str = "removal/1";
 
-pub(crate) fn decide(
-    inputs: &v1::DecisionInputs,
-    assessment: &Assessment,
-    guardrails: Guardrails,
-) -> Result<Option<v1::Decision>, InputError> {
-    let trip =
-        trip::decide(inputs, &assessment.harms, guardrails).filter(|trip| !trip.needs_approval);
+/// A decision that takes a harmful variant out of the autopilot, if the others can go on.
+pub(crate) fn decide(inputs: &v1::DecisionInputs) -> Result<Option<v1::Decision>, InputError> {
+    if !is_direct_autopilot(inputs) {
+        return Ok(None);
+    }
+    let assessment = &assess(inputs)?;
+    let trip = trip::decide(inputs, &assessment.harms).filter(|trip| !trip.needs_approval);
     let (Some(trip), Some(evidence)) = (trip, Evidence::of(inputs, assessment)) else {
         return Ok(None);
     };
@@ -52,7 +51,7 @@ pub(crate) fn decide(
         *control += freed;
     }
     let weights = bandit::bounded(inputs, assessment, &proposal.shares)?;
-    let decision = evidence.record(POLICY, reallocation, proposal, weights, state)?;
+    let decision = evidence.record(POLICY, proposal, weights, state)?;
     let mut narrative = trip.narrative;
     narrative.push(sentence(
         format!(

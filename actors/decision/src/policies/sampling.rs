@@ -8,8 +8,9 @@ use crate::best::Posterior;
 use crate::cells::{Cell, Table, arm_totals};
 use crate::drift::{NOTABLE_DRIFT, Views};
 use crate::error::InputError;
-use crate::inputs::{direction, follow_up, has_current_rules};
-use crate::moments::{Scope, metric_of, table};
+use crate::estimator::ledger::Cohorts;
+use crate::inputs::direction;
+use crate::moments::{metric_of, table};
 use crate::posteriors::{SHARPNESS, conjugate, posteriors};
 
 /// Keeps every arm in every cohort, which comparisons within cohorts need.
@@ -44,7 +45,7 @@ impl Policy for Thompson {
             .iter()
             .map(|chance| libm::pow(*chance, sharpness))
             .collect();
-        let reason = if drift >= NOTABLE_DRIFT && has_current_rules(evidence.inputs) {
+        let reason = if drift >= NOTABLE_DRIFT {
             "a variant's rate has fallen, so recent users count more (drift)"
         } else {
             "probability of being best changed"
@@ -146,21 +147,16 @@ pub(super) fn warm_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>,
 pub(super) fn steady_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior>, Hold> {
     let inputs = evidence.inputs;
     let warm = warm_posteriors(evidence)?;
-    let is_clear = has_current_rules(inputs)
-        && evidence
-            .beliefs()?
-            .p_best
-            .iter()
-            .any(|chance| *chance >= CLEAR_LEADER);
+    let is_clear = evidence
+        .beliefs()?
+        .p_best
+        .iter()
+        .any(|chance| *chance >= CLEAR_LEADER);
 
     if evidence.beliefs()?.cautious || is_clear || !evidence.settings.priors.is_empty() {
         return Ok(warm);
     }
-    let table = table(
-        inputs,
-        metric_of(inputs, v1::Role::Primary)?,
-        Scope::Learner,
-    )?;
+    let table = table(inputs, metric_of(inputs, v1::Role::Primary)?)?;
 
     if [1.0, -1.0]
         .into_iter()
@@ -177,11 +173,7 @@ pub(super) fn steady_posteriors(evidence: &Evidence<'_>) -> Result<Vec<Posterior
 fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<(Vec<f64>, f64), Hold> {
     let inputs = evidence.inputs;
     let sign = direction(evidence.inputs);
-    let cohorts = (evidence.beliefs()?.estimator.cohorts)(
-        inputs,
-        metric_of(inputs, v1::Role::Primary)?,
-        Scope::Learner,
-    )?;
+    let cohorts = Cohorts::of(inputs, metric_of(inputs, v1::Role::Primary)?)?;
 
     let table = &cohorts.table;
     let learner = inputs.learner.as_ref();
@@ -189,10 +181,9 @@ fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<(Vec<f64>, f64), Hold> {
         chances_of_contenders(inputs, &posteriors?, sign < 0.0)
     };
     let p_best = warm_p_best(evidence)?;
-    let is_limited = follow_up(inputs).is_some();
     let Some(first) = decline(table, sign) else {
         // Within cohorts, a lucky leader's later users cannot correct its early lead. While no rate moves, pooling can.
-        let is_clear = is_limited && p_best.iter().any(|chance| *chance >= CLEAR_LEADER);
+        let is_clear = p_best.iter().any(|chance| *chance >= CLEAR_LEADER);
         let pools =
             evidence.settings.priors.is_empty() && !is_clear && decline(table, -sign).is_none();
         let pooled = pools
@@ -219,12 +210,7 @@ fn p_best_for_reward(evidence: &Evidence<'_>) -> Result<(Vec<f64>, f64), Hold> {
             cohorts: since,
         };
 
-        let drift = if is_limited {
-            changed.min(views.most_weight_after_decline())
-        } else {
-            changed
-        };
-
+        let drift = changed.min(views.most_weight_after_decline());
         return Ok((views.mixed(drift), drift));
     }
 
@@ -326,7 +312,7 @@ mod tests {
                 ..Default::default()
             };
 
-            let assessment = crate::verdict::assess(&inputs).unwrap();
+            let assessment = crate::result::assess(&inputs).unwrap();
             let shares = Thompson
                 .propose(&Evidence::of(&inputs, &assessment).unwrap())
                 .unwrap()

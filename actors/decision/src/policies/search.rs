@@ -11,11 +11,10 @@ use featureops_proto::v1;
 use super::evidence::{Evidence, Hold, Policy, Proposal};
 use super::{bandit, trip};
 use crate::error::InputError;
-use crate::harms::Guardrails;
+use crate::estimator::ledger::Cohorts;
 use crate::inputs::{competes, is_excluded, is_finished, is_retired, trial, users, variant};
-use crate::means::Estimator;
-use crate::moments::{Scope, metric_of};
-use crate::records::{Recorder, sentence};
+use crate::moments::metric_of;
+use crate::records::sentence;
 
 /// The share of new users that control and the finalists split equally.
 const FINAL_EXPLORATION: f64 = 0.25;
@@ -126,11 +125,7 @@ pub fn running_trials(evidence: &Evidence<'_>) -> Vec<usize> {
 ///
 /// # Errors
 /// When the inputs are inconsistent.
-pub(crate) fn retirement(
-    evidence: &Evidence<'_>,
-    guardrails: Guardrails,
-    recorder: Recorder,
-) -> Result<Option<v1::Decision>, InputError> {
+pub(crate) fn retirement(evidence: &Evidence<'_>) -> Result<Option<v1::Decision>, InputError> {
     let Evidence {
         inputs, assessment, ..
     } = *evidence;
@@ -167,15 +162,14 @@ pub(crate) fn retirement(
         narrative.push(sentence(text, &["limit", "ln_evidence_min"]));
     }
 
-    let Some(trip) =
-        trip::decide(inputs, &assessment.harms, guardrails).filter(|trip| !trip.needs_approval)
+    let Some(trip) = trip::decide(inputs, &assessment.harms).filter(|trip| !trip.needs_approval)
     else {
         return Ok(None);
     };
 
     proposal.reason = format!("retire {}: {}", trip.variant, trip.reason);
     let weights = bandit::bounded(inputs, assessment, &proposal.shares)?;
-    let decision = evidence.record(Search.name(), recorder, proposal, weights, state)?;
+    let decision = evidence.record(Search.name(), proposal, weights, state)?;
     Ok(Some(v1::Decision {
         narrative,
         statistics: trip.statistics,
@@ -191,18 +185,10 @@ pub(crate) fn retirement(
 ///
 /// # Errors
 /// When the inputs are inconsistent.
-pub(crate) fn adjusted_means(
-    inputs: &v1::DecisionInputs,
-    estimator: Estimator,
-) -> Result<(Vec<f64>, f64), InputError> {
-    let cohorts = (estimator.cohorts)(
-        inputs,
-        metric_of(inputs, v1::Role::Primary)?,
-        Scope::Generation,
-    )?;
-
+pub fn adjusted_means(inputs: &v1::DecisionInputs) -> Result<(Vec<f64>, f64), InputError> {
+    let cohorts = Cohorts::of(inputs, metric_of(inputs, v1::Role::Primary)?)?;
     let table = &cohorts.table;
-    let Some(additive) = cohorts.since(0)? else {
+    let Some(additive) = cohorts.since(0) else {
         return Ok((vec![0.0; table.arms], 0.0));
     };
     let cells = || table.strata.iter().flatten();

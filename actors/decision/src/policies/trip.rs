@@ -2,7 +2,7 @@
 
 use featureops_proto::v1;
 
-use crate::harms::{ALPHA, Guardrails, Harm, among_everyone, in_ledger};
+use crate::harms::{ALPHA, Harm, POLICY, among_everyone, in_ledger};
 use crate::inputs::{is_from_history, variant};
 use crate::loads::reads_history;
 use crate::number::{number, ten_digits};
@@ -57,27 +57,24 @@ fn has_untrusted_events(inputs: &v1::DecisionInputs, metric: &str) -> bool {
 }
 
 /// The record of a trip, if the findings call for one. It needs approval unless trusted events alone show the harm.
-pub(crate) fn decide(
-    inputs: &v1::DecisionInputs,
-    findings: &[Harm],
-    guardrails: Guardrails,
-) -> Option<v1::Decision> {
-    let mut proposal = record(inputs, findings, guardrails)?;
+#[must_use]
+pub fn decide(inputs: &v1::DecisionInputs, findings: &[Harm]) -> Option<v1::Decision> {
+    let mut proposal = record(inputs, findings)?;
     let trusted = trusted(inputs);
     if trusted.is_none() && !is_from_history(inputs) {
         return Some(proposal);
     }
     let trusted = trusted.as_ref().unwrap_or(inputs);
-    let mut trusted_harms = in_ledger(trusted, guardrails).unwrap_or_default();
+    let mut trusted_harms = in_ledger(trusted).unwrap_or_default();
 
     // The history's sums cannot be taken apart by sender.
     trusted_harms.retain(|harm| {
         !(reads_history(inputs, &harm.metric) && has_untrusted_events(inputs, &harm.metric))
     });
-    trusted_harms.extend(among_everyone(trusted, guardrails).unwrap_or_default());
+    trusted_harms.extend(among_everyone(trusted).unwrap_or_default());
 
-    record(inputs, &trusted_harms, guardrails).or_else(|| {
-        let found = [in_ledger(inputs, guardrails), among_everyone(inputs, guardrails)];
+    record(inputs, &trusted_harms).or_else(|| {
+        let found = [in_ledger(inputs), among_everyone(inputs)];
         let text = if found.iter().flatten().flatten().any(Harm::trips) {
             "It shows only with events from a browser's token, or from one that is limited to other flags, so a \
              person must approve the rollback. The guardrail option trust-browsers makes it automatic."
@@ -91,11 +88,7 @@ pub(crate) fn decide(
     })
 }
 
-fn record(
-    inputs: &v1::DecisionInputs,
-    findings: &[Harm],
-    guardrails: Guardrails,
-) -> Option<v1::Decision> {
+fn record(inputs: &v1::DecisionInputs, findings: &[Harm]) -> Option<v1::Decision> {
     let found = findings.iter().find(|found| found.trips())?;
     let variant = variant(inputs, found.arm);
     let harm = format!("harm.{variant}");
@@ -107,7 +100,7 @@ fn record(
 
     Some(v1::Decision {
         action: v1::decision::Action::Trip as i32,
-        policy: guardrails.policy.to_owned(),
+        policy: POLICY.to_owned(),
         narrative: vec![
             sentence(found.text.clone(), &[&harm]),
             sentence(conclusion, &["limit", &evidence, "ln_evidence_min"]),

@@ -8,22 +8,19 @@ use super::text::named_harm_text;
 use super::users::{least_minutes, tuned_users};
 use crate::error::InputError;
 use crate::estimator::interval::Test;
-use crate::harms::{ALPHA, Guardrails, Harm, among_everyone, in_ledger};
+use crate::harms::{ALPHA, Harm, among_everyone, in_ledger};
 use crate::inputs::{holdout_arm, is_from_history, is_retired, result_inputs};
 
 /// Everything that puts an arm under suspicion, closest to a trip first.
 ///
 /// # Errors
 /// When the inputs are inconsistent.
-pub(crate) fn harms(
-    inputs: &v1::DecisionInputs,
-    guardrails: Guardrails,
-) -> Result<Vec<Harm>, InputError> {
-    let mut found = in_ledger(inputs, guardrails)?;
+pub fn harms(inputs: &v1::DecisionInputs) -> Result<Vec<Harm>, InputError> {
+    let mut found = in_ledger(inputs)?;
     let unseen = only_in_history(inputs, &found);
     found.splice(0..0, unseen);
 
-    let mut live = among_everyone(inputs, guardrails)?;
+    let mut live = among_everyone(inputs)?;
     live.retain(|harm| {
         let mut trips = found.iter().filter(|known| known.trips());
         trips.all(|known| (known.arm, &known.metric) != (harm.arm, &harm.metric))

@@ -12,7 +12,6 @@ use crate::assessment::{Assessment, is_contradicted};
 use crate::estimator::Accumulator;
 use crate::finding::{Finding, of_blocks};
 use crate::inputs::{follow_up, is_from_history, last_look, result_inputs};
-use crate::means::Estimator;
 use crate::quality::{self, EVENTS_MIN};
 use crate::sums::followed;
 
@@ -54,11 +53,10 @@ pub(super) fn warnings(
     inputs: &v1::DecisionInputs,
     sums: &[MetricSums],
     context: &Context,
-    estimator: Estimator,
 ) -> Vec<ResultNote> {
     let mut found: Vec<ResultNote> = of_blocks(inputs)
         .into_iter()
-        .chain(quality::block(inputs, estimator))
+        .chain(quality::block(inputs))
         .map(note)
         .collect();
 

@@ -14,7 +14,7 @@ use featureops_proto::v1::{MetricSums, SumsGroup};
 
 use super::users::{Basis, Counted, is_half};
 use crate::estimator::estimate;
-use crate::estimator::interval::{Margin, Test};
+use crate::estimator::interval::Test;
 use crate::sums::{arms, followed, users, users_of};
 
 /// The newest users of an age are about this part of those whose window is open: a day's, with a window of a week.
@@ -115,24 +115,13 @@ fn widths(primary: &MetricSums, counted: Counted, test: Test) -> Vec<Option<f64>
     (1..arms(primary)).map(of).collect()
 }
 
-pub(crate) fn shorten(primary: &MetricSums, complete: Counted, test: Test) -> Counted {
+/// Given the users whose window is complete, chooses whether younger ones count too.
+pub(super) fn shorten(primary: &MetricSums, complete: Counted, test: Test) -> Counted {
     let groups = followed(primary, complete.minutes);
     let cells = groups.iter().flat_map(|group| &group.cells);
     let conversions = cells.fold(0_u64, |sum, cell| sum.saturating_add(cell.events));
 
-    if conversions >= ENOUGH_CONVERSIONS {
-        with_narrowest_interval(primary, complete, test)
-    } else {
-        shorten_once_half_are_complete(primary, complete, test)
-    }
-}
-
-pub(crate) fn shorten_once_half_are_complete(
-    primary: &MetricSums,
-    complete: Counted,
-    test: Test,
-) -> Counted {
-    if is_half(primary, complete.minutes) {
+    if conversions >= ENOUGH_CONVERSIONS || is_half(primary, complete.minutes) {
         with_narrowest_interval(primary, complete, test)
     } else {
         complete
@@ -171,7 +160,7 @@ fn with_narrowest_interval(primary: &MetricSums, complete: Counted, test: Test) 
     let shortened = Counted {
         basis: Basis::Shortened,
         minutes,
-        margin: Margin::Amount(margin),
+        margin,
     };
 
     let after = widths(primary, shortened, test);

@@ -7,7 +7,7 @@ use featureops_proto::v1::result_metric::{Form, Role};
 use featureops_proto::v1::{MetricResult, MetricSums};
 
 use super::table::{self, Row};
-use super::users::{Counted, FollowUp, Shortening, is_enough, least_minutes, represents};
+use super::users::{Counted, FollowUp, is_enough, least_minutes, represents};
 use crate::estimator::interval::{ALPHA, Look, Test};
 use crate::loads::settled_minutes;
 use crate::sums::{followed, users, users_of};
@@ -47,29 +47,27 @@ impl Scorecard {
     pub fn new(
         variants: Vec<String>,
         sums: &[MetricSums],
-        follow_up: Option<(FollowUp, Shortening)>,
+        follow_up: Option<FollowUp>,
         test: Test,
     ) -> Self {
         let primary_test = Test {
-            look: follow_up.map_or(Look::Any, |(follow_up, _)| follow_up.look),
+            look: follow_up.map_or(Look::Any, |follow_up| follow_up.look),
             ..test
         };
 
         let primary = sums.first().cloned().unwrap_or_default();
 
         // Another error rate changes the intervals, and not who counts.
-        let counted = follow_up.map_or(Counted::EVERYONE, |(follow_up, shortening)| {
+        let counted = follow_up.map_or(Counted::EVERYONE, |follow_up| {
             follow_up.count(
                 &primary,
                 Test {
                     alpha: ALPHA,
                     ..primary_test
                 },
-                shortening,
             )
         });
 
-        let follow_up = follow_up.map(|(follow_up, _)| follow_up);
         let window = primary
             .metric
             .as_ref()
@@ -147,7 +145,12 @@ impl Scorecard {
                 .estimate;
 
             let has_young_users = users(&followed(sums, minutes))
-                > counted.result.cells.iter().map(|cell| cell.users).sum();
+                > counted
+                    .result
+                    .cells
+                    .iter()
+                    .map(|cell| cell.users)
+                    .fold(0, u64::saturating_add);
             Some(Doubt {
                 metric: counted.metric.metric.clone(),
                 lift: found.lift(&found.effect),

@@ -9,7 +9,6 @@ use super::*;
 use crate::chance::Chance;
 use crate::estimator::Accumulator;
 use crate::inputs::FRESH_MS;
-use crate::rules::judge;
 
 const DAY: u32 = 1_440;
 
@@ -149,8 +148,8 @@ fn winner() -> MetricSums {
 }
 
 fn promotes(inputs: &v1::DecisionInputs) -> bool {
-    let step = crate::policy::promotion::next_for(inputs, &judge(inputs).unwrap()).unwrap();
-    matches!(step, crate::policy::promotion::Step::Decide(decision) if decision.action() == v1::decision::Action::Promote)
+    let step = crate::policies::promotion::next_for(inputs, &judge(inputs).unwrap()).unwrap();
+    matches!(step, crate::policies::promotion::Step::Decide(decision) if decision.action() == v1::decision::Action::Promote)
 }
 
 #[test]
@@ -427,7 +426,7 @@ fn a_bandit_splits_evenly_when_the_ledger_favors_control_over_the_historys_winne
         };
 
         let found = judge(&inputs).unwrap();
-        let weights = crate::policy::bandit::allocation(&inputs, &found.assessment)
+        let weights = crate::policies::bandit::allocation(&inputs, &found.assessment)
             .unwrap()
             .unwrap()
             .weights;
@@ -454,7 +453,7 @@ fn a_breach_that_only_the_history_shows_proposes_a_rollback() {
             ..metric("error", Role::Guardrail, Form::Proportion)
         };
         let inputs = inputs(vec![winner(), rates(metric, 2 * DAY, 5_000, [250, errors])]);
-        let trip = crate::harm::trip(&inputs, &crate::harm::findings(&inputs).unwrap());
+        let trip = crate::policies::trip::decide(&inputs, &breaches::harms(&inputs).unwrap());
         (
             judge(&inputs).unwrap().result.reading(),
             trip.map(|trip| (trip.variant, trip.needs_approval)),
@@ -553,7 +552,7 @@ fn an_automatic_promotion_waits_for_each_guardrails_window() {
 fn an_automatic_promotion_needs_fresh_and_readable_sums() {
     let mut stale = inputs(vec![winner()]);
     stored(&mut stale).stored_ms -= FRESH_MS + 1;
-    assert!(!promotes(&stale) && crate::policy::promotion::awaits_fresh_sums(&stale));
+    assert!(!promotes(&stale) && crate::policies::promotion::awaits_fresh_sums(&stale));
     let mut unreadable = inputs(vec![winner()]);
     stored(&mut unreadable).history.as_mut().unwrap().unreadable = "a file is missing".to_owned();
     assert_eq!(

@@ -1,7 +1,7 @@
 //! A result's sentences. They are written last, from its numbers, and no decision records them.
 
 pub(super) use featureops_proto::internal::number::count;
-pub use featureops_proto::internal::number::lift as percent;
+use featureops_proto::internal::number::lift as percent;
 use featureops_proto::timestamp;
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{MetricCell, MetricResult, ResultNote};
@@ -12,7 +12,7 @@ use super::table::Row;
 use super::users::{Basis, least_minutes};
 use crate::assessment::USERS_MIN;
 use crate::estimator;
-use crate::estimator::interval::{ALPHA, Look, Margin};
+use crate::estimator::interval::{ALPHA, Look};
 use crate::harms::Harm;
 pub(super) use crate::number::amount;
 use crate::sums::{followed, users};
@@ -216,23 +216,24 @@ pub(super) fn follow_up(board: &Scorecard) -> Option<String> {
     };
 
     let sooner = "so a variant that only converts sooner may look better.";
-    Some(match (board.counted.basis, full, board.counted.margin) {
-        (Basis::Complete, Some(0), _) => format!(
+    Some(match (board.counted.basis, full) {
+        (Basis::Complete, Some(0)) => format!(
             "Every user counts at once, because the minimum duration is under a minute. Conversions can take up to \
              {window}, {sooner}"
         ),
-        (Basis::Complete, ..) if is_cut => {
+        (Basis::Complete, _) if is_cut => {
             format!(
                 "Based on {who} followed for {needed}. That is less than the metric's window of {window}, {sooner}"
             )
         }
-        (Basis::Complete, ..) => format!("Based on {who} followed for {needed}."),
-        (Basis::LastLook, ..) => {
+        (Basis::Complete, _) => format!("Based on {who} followed for {needed}."),
+        (Basis::LastLook, _) => {
             format!(
                 "This is the last look, at {who}. Later events do not change its primary metric."
             )
         }
-        (Basis::Shortened, _, Margin::Amount(margin)) => {
+        (Basis::Shortened, _) => {
+            let margin = board.counted.margin;
             let control = board
                 .rows
                 .first()
@@ -249,28 +250,24 @@ pub(super) fn follow_up(board: &Scorecard) -> Option<String> {
                  {margin} wider on each side to allow for those."
             )
         }
-        (Basis::Shortened, ..) => format!(
-            "Based on {who} followed for {time}: among users who completed {needed}, 98% of conversions came within \
-             that time. The interval allows for the other 2%."
-        ),
-        (Basis::DeclaredEnd | Basis::Everyone, ..) => {
+        (Basis::DeclaredEnd | Basis::Everyone, _) => {
             format!("Based on {who}, each followed since their first exposure.")
         }
-        (Basis::CutShort, ..) if minutes == 0 => {
+        (Basis::CutShort, _) if minutes == 0 => {
             format!("Early reading: follow-up ended before users had completed {needed}.")
         }
-        (Basis::CutShort, ..) => format!(
+        (Basis::CutShort, _) => format!(
             "Early reading: follow-up ended before enough users had completed {needed}. It shows {who} followed for \
              at least {time}."
         ),
-        (Basis::Early, None, _) if settings.has_ended => {
+        (Basis::Early, None) if settings.has_ended => {
             "Early reading: follow-up ended before the experiment's minimum duration.".to_owned()
         }
-        (Basis::Early, None, _) => format!(
+        (Basis::Early, None) => format!(
             "Early reading: the metric's window is as long as the experiment, whose minimum duration ends at {}.",
             timestamp(settings.declared_end_ms / 1_000 * 1_000)
         ),
-        (Basis::Early, Some(_), _) => format!(
+        (Basis::Early, Some(_)) => format!(
             "Early reading: a variant that only converts sooner looks better at first, so a verdict needs {USERS_MIN} \
              users per variant, or half of a smaller audience, who have completed {needed}."
         ),

@@ -8,22 +8,27 @@
 //! stopped phase that is undecided, with under half of its users complete, shows the half that was followed longest, as an
 //! early reading.
 
+use std::borrow::Cow;
+
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{self, MetricSums, ResultMetric, SumsGroup};
 
+use super::margin::shorten;
 use crate::assessment::USERS_MIN;
 use crate::confidence::planned;
-use crate::estimator::interval::{Look, Margin, Test};
+use crate::error::InputError;
+use crate::estimator::interval::{Look, Test};
 use crate::estimator::{self, estimate};
 use crate::inputs::{age, follow_up, result_inputs};
-use crate::sums::{arms, followed, users, users_of};
+use crate::moments::metric_of;
+use crate::sums::{self, arms, followed, users, users_of};
 use crate::timing::{self, Ages};
 
 const DEFAULT_WINDOW_MINUTES: u32 = 7 * 24 * 60;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Basis {
-    /// The experiment started below feature level 5, or the question is exploratory.
+    /// The experiment has no phases, or the question is exploratory.
     Everyone,
     /// Their window, or the explicit minimum duration, is complete.
     Complete,
@@ -44,7 +49,8 @@ pub(crate) enum Basis {
 pub(crate) struct Counted {
     pub basis: Basis,
     pub minutes: u32,
-    pub margin: Margin,
+    /// In the metric's unit.
+    pub margin: f64,
 }
 
 impl Counted {
@@ -54,7 +60,7 @@ impl Counted {
         Self {
             basis,
             minutes,
-            margin: Margin::NONE,
+            margin: 0.0,
         }
     }
 
@@ -69,9 +75,6 @@ impl Counted {
         }
     }
 }
-
-/// Given the users whose window is complete, chooses whether younger ones count too.
-pub(crate) type Shortening = fn(&MetricSums, Counted, Test) -> Counted;
 
 /// How long a phase follows its users.
 #[derive(Debug, Clone, Copy)]
@@ -129,7 +132,7 @@ pub(crate) fn least_minutes(sums: &MetricSums) -> u32 {
 }
 
 impl FollowUp {
-    /// `None` for an experiment that started below feature level 5. `read_ms` is the time of the sums.
+    /// `None` for an experiment without phases. `read_ms` is the time of the sums.
     pub fn of(inputs: &v1::DecisionInputs, read_ms: i64) -> Option<Self> {
         let optimizer = inputs.optimizer.as_ref()?;
         let settings = follow_up(inputs)?;
@@ -176,7 +179,7 @@ impl FollowUp {
         Some((self.now_ms / 60_000 + i64::from(minutes) - i64::from(so_far)) * 60_000)
     }
 
-    pub fn count(&self, primary: &MetricSums, test: Test, shortening: Shortening) -> Counted {
+    pub fn count(&self, primary: &MetricSums, test: Test) -> Counted {
         if self.look == Look::Last {
             return Counted::new(Basis::LastLook, 0);
         }
@@ -197,11 +200,11 @@ impl FollowUp {
             return Counted::new(basis, 0);
         };
 
-        let counted = complete(primary, full, test, shortening);
+        let counted = complete(primary, full, test);
         let half = users(&followed(primary, 0)).div_ceil(2);
         let is_minority = users(&followed(primary, counted.minutes)) < half;
         if self.has_ended
-            && (counted.is_early() || (is_minority && decided(primary, counted, test).is_empty()))
+            && (counted.is_early() || (is_minority && !is_decided(primary, counted, test)))
         {
             let minutes = longest(primary, |minutes| {
                 users(&followed(primary, minutes)) >= half
@@ -234,22 +237,17 @@ fn ages(primary: &MetricSums, full: u32) -> Vec<Ages> {
     (0..arms(primary)).map(of).collect()
 }
 
-/// The treatments whose interval excludes 0, each with its estimate relative to the larger mean.
-pub(crate) fn decided(primary: &MetricSums, counted: Counted, test: Test) -> Vec<(usize, f64)> {
+/// Whether some treatment's interval excludes 0.
+fn is_decided(primary: &MetricSums, counted: Counted, test: Test) -> bool {
     let groups = followed(primary, counted.minutes);
-    let of = |arm: usize| {
+    let side = |arm: usize| {
         let found = estimate(primary, &groups, [0, arm])?;
-        let size = found
-            .means
-            .iter()
-            .fold(0.0, |most: f64, mean| most.max(mean.abs()));
-        (counted.test(test).of(&found, &found.effect)?.side() != 0.0)
-            .then(|| (arm, found.effect.estimate / size))
+        Some(counted.test(test).of(&found, &found.effect)?.side())
     };
-    (1..arms(primary)).filter_map(of).collect()
+    (1..arms(primary)).filter_map(side).any(|side| side != 0.0)
 }
 
-fn complete(primary: &MetricSums, full: u32, test: Test, shortening: Shortening) -> Counted {
+fn complete(primary: &MetricSums, full: u32, test: Test) -> Counted {
     let done = users(&followed(primary, full));
     let is_everyone = full == 0 || (done > 0 && done == users(&followed(primary, 0)));
     if !(is_everyone || is_enough(primary, full)) {
@@ -259,8 +257,44 @@ fn complete(primary: &MetricSums, full: u32, test: Test, shortening: Shortening)
     if is_everyone {
         complete
     } else {
-        shortening(primary, complete, test)
+        shorten(primary, complete, test)
     }
+}
+
+/// The ledger's cohorts whose users count.
+#[derive(Debug, Clone)]
+pub struct CountedCohorts<'a> {
+    /// Without the other cohorts.
+    pub inputs: Cow<'a, v1::DecisionInputs>,
+    /// Too few users have had time to convert.
+    pub is_early: bool,
+}
+
+/// The users who would count if the ledger were the result's source.
+///
+/// # Errors
+/// When the inputs are inconsistent.
+pub fn counted_in_ledger(inputs: &v1::DecisionInputs) -> Result<CountedCohorts<'_>, InputError> {
+    let Some(follow_up) = FollowUp::of(inputs, inputs.log_time_ms) else {
+        return Ok(CountedCohorts {
+            inputs: Cow::Borrowed(inputs),
+            is_early: false,
+        });
+    };
+
+    let metric = metric_of(inputs, v1::Role::Primary)?;
+    let primary = sums::of_ledger(inputs, metric, sums::metric(metric))?;
+    let test = Test {
+        look: follow_up.look,
+        ..Test::new(tuned_users(inputs) as f64, inputs.arms.len())
+    };
+
+    let counted = follow_up.count(&primary, test);
+    let cohorts = timing::followed_for(inputs, counted.minutes.into());
+    Ok(CountedCohorts {
+        inputs: timing::with_cohorts(inputs, cohorts),
+        is_early: counted.is_early(),
+    })
 }
 
 /// The least tuning. It must match the state machine's.
@@ -308,7 +342,7 @@ pub fn tuned_users(inputs: &v1::DecisionInputs) -> u64 {
 }
 
 /// The time within which nearly all conversions of every variant come, if that is less than `full` minutes.
-pub(crate) fn shorter(primary: &MetricSums, full: u32) -> Option<u32> {
+fn shorter(primary: &MetricSums, full: u32) -> Option<u32> {
     // Only the ages of a ratio's numerator are known.
     primary
         .metric

@@ -6,13 +6,15 @@
 //! FEATUREOPS_LONG: five times the runs.
 
 use featureops_decision::chance::Chance;
-use featureops_decision::contrast::{Contrast, adjust};
-use featureops_decision::moments::{Scope, table};
-use featureops_decision::policy::thompson::{self, Verdict};
+use featureops_decision::means::Contrast;
+use featureops_decision::moments::table;
+use featureops_decision::result::assess;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Kind;
 
-use crate::harness::{close, is_long, metric, on_two_threads, proportions, runs, slot};
+use crate::harness::{
+    adjusted, close, is_long, metric, on_two_threads, proportions, runs, slot, wanted_weights,
+};
 
 const CLUSTERS: usize = 64;
 /// Slots: converted, revenue, clicks, views; pair: clicks and views.
@@ -156,11 +158,11 @@ pub fn run(scenario: Scenario, seed: u64) -> [v1::DecisionInputs; 2] {
         if scenario.learns {
             let mut so_far = inputs.clone();
             so_far.strata.truncate(at + 1);
-            if let Verdict::Move(allocation) = thompson::decide(&so_far).unwrap() {
-                // Keep some traffic on each arm, as the bounds do, so that they stay comparable.
-                let weight = allocation.weights[1].clamp(1_500, 8_500);
-                inputs.weights = vec![10_000 - weight, weight];
-            }
+            let wanted = wanted_weights(&so_far, &assess(&so_far).unwrap());
+
+            // Keep some traffic on each arm, as the bounds do, so that they stay comparable.
+            let weight = wanted[1].clamp(1_500, 8_500);
+            inputs.weights = vec![10_000 - weight, weight];
         }
     }
 
@@ -168,8 +170,7 @@ pub fn run(scenario: Scenario, seed: u64) -> [v1::DecisionInputs; 2] {
 }
 
 fn contrast(inputs: &v1::DecisionInputs, metric: usize) -> Contrast {
-    let table = table(inputs, &inputs.metrics[metric], Scope::Generation).unwrap();
-    adjust(&table).unwrap().unwrap().contrast(1).unwrap()
+    adjusted(inputs, metric).contrast(1).unwrap()
 }
 
 /// Coverage of the 95% intervals, per metric and kind of moments.
@@ -343,10 +344,7 @@ fn clusters_of_one_unit_are_units() {
 
     for metric in [0, 2] {
         let read = |inputs: &v1::DecisionInputs| {
-            table(inputs, &inputs.metrics[metric], Scope::Generation)
-                .unwrap()
-                .strata[0]
-                .clone()
+            table(inputs, &inputs.metrics[metric]).unwrap().strata[0].clone()
         };
 
         for ((one, unit), freedom) in read(&ones).iter().zip(&read(&units)).zip(&freedom) {
@@ -377,7 +375,7 @@ fn clusters_that_contradict_their_units_are_refused() {
         arm.clusters = clusters;
         arm.units_squared = units_squared;
         assert!(
-            table(&compacted, &compacted.metrics[0], Scope::Generation).is_err(),
+            table(&compacted, &compacted.metrics[0]).is_err(),
             "{clusters} {units_squared}"
         );
     }

@@ -5,14 +5,19 @@
 //! FEATUREOPS_LONG: five times the runs.
 
 use featureops_decision::chance::Chance;
-use featureops_decision::contrast::{Contrast, adjust};
-use featureops_decision::moments::{Both, Scope, both, table};
-use featureops_decision::policy::thompson::{self, Verdict};
-use featureops_decision::{analysis, confidence, guardrail, record, replay, winner};
+use featureops_decision::harms::Harm;
+use featureops_decision::means::Contrast;
+use featureops_decision::moments::{both, table};
+use featureops_decision::policies::bandit;
+use featureops_decision::result::{assess, judge};
+use featureops_decision::{confidence, replay};
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Kind;
 
-use crate::harness::{close, is_long, metric, on_two_threads, proportions, runs, slot};
+use crate::harness::{
+    adjusted, close, is_long, metric, on_two_threads, proportions, runs, slot, wanted_weights,
+    with_phases,
+};
 
 const CLUSTERS: usize = 64;
 /// Slots: converted, revenue, clicks, views, and the covariates.
@@ -239,11 +244,11 @@ fn run(scenario: Scenario, seed: u64) -> [v1::DecisionInputs; 2] {
         if scenario.learns {
             let mut so_far = by_unit.clone();
             so_far.strata.truncate(at + 1);
-            if let Verdict::Move(allocation) = thompson::decide(&so_far).unwrap() {
-                // Keep some traffic on each arm, as the bounds do, so that they stay comparable.
-                let weight = allocation.weights[1].clamp(1_500, 8_500);
-                by_unit.weights = vec![10_000 - weight, weight];
-            }
+            let wanted = wanted_weights(&so_far, &assess(&so_far).unwrap());
+
+            // Keep some traffic on each arm, as the bounds do, so that they stay comparable.
+            let weight = wanted[1].clamp(1_500, 8_500);
+            by_unit.weights = vec![10_000 - weight, weight];
         }
     }
 
@@ -252,15 +257,11 @@ fn run(scenario: Scenario, seed: u64) -> [v1::DecisionInputs; 2] {
 
 /// Without and with the covariates.
 fn contrasts(inputs: &v1::DecisionInputs, metric: usize) -> [Contrast; 2] {
-    let Both { plain, adjusted } =
-        both(inputs, &inputs.metrics[metric], Scope::Generation).unwrap();
-    let adjusted = adjusted.unwrap().0;
-    assert_eq!(
-        table(inputs, &inputs.metrics[metric], Scope::Generation).unwrap(),
-        adjusted,
-        "it decides"
-    );
-    [&plain, &adjusted].map(|table| adjust(table).unwrap().unwrap().contrast(1).unwrap())
+    let plain = v1::DecisionInputs {
+        covariates: Vec::new(),
+        ..inputs.clone()
+    };
+    [&plain, inputs].map(|inputs| adjusted(inputs, metric).contrast(1).unwrap())
 }
 
 /// Per metric and kind of moments: coverage of the 95% intervals, and the adjusted contrast's estimated and
@@ -523,7 +524,7 @@ fn theta_matches_least_squares_and_collinear_covariates_are_dropped() {
 
             let rows: Vec<(Vec<f64>, f64)> = units.iter().map(row).collect();
             let (solved, left) = least_squares(&rows);
-            let (table, theta) = both(&inputs, &inputs.metrics[metric], Scope::Generation)
+            let (table, theta) = both(&inputs, &inputs.metrics[metric])
                 .unwrap()
                 .adjusted
                 .unwrap();
@@ -592,10 +593,7 @@ fn a_ratio_is_adjusted_as_its_linearised_outcome_is() {
 
     let rows: Vec<(Vec<f64>, f64)> = units.iter().map(row).collect();
     let (solved, _) = least_squares(&rows);
-    let (table, theta) = both(&inputs, &inputs.metrics[2], Scope::Generation)
-        .unwrap()
-        .adjusted
-        .unwrap();
+    let (table, theta) = both(&inputs, &inputs.metrics[2]).unwrap().adjusted.unwrap();
 
     assert!(
         close(theta[0], solved[2], 1e-9, 0.0) && close(theta[1], solved[3], 1e-9, 0.0),
@@ -610,8 +608,8 @@ fn a_ratio_is_adjusted_as_its_linearised_outcome_is() {
 }
 
 #[test]
-fn too_little_data_is_reported_and_not_adjusted() {
-    let [mut inputs, _] = run(
+fn too_little_data_is_not_adjusted() {
+    let [inputs, _] = run(
         Scenario {
             strata: 1,
             units: 40,
@@ -620,24 +618,19 @@ fn too_little_data_is_reported_and_not_adjusted() {
         3,
     );
 
-    let lines = analysis::contrasts(&inputs, 0.05).unwrap();
-    let adjustment = lines[0].status().adjustment.unwrap();
-    assert_eq!(
-        (adjustment.decides.as_str(), adjustment.covariates.len()),
-        ("unadjusted", 0)
-    );
-
-    assert_eq!(adjustment.difference, lines[0].contrast.difference);
-    inputs.covariates.clear();
-    assert!(
-        analysis::contrasts(&inputs, 0.05).unwrap()[0]
-            .adjustment
-            .is_none()
-    );
+    let found = judge(&inputs).unwrap();
+    assert!(found.theta(0, 1).is_empty());
+    let [plain, with_covariates] = contrasts(&inputs, 0);
+    assert!(close(
+        with_covariates.difference,
+        plain.difference,
+        1e-12,
+        0.0
+    ));
 }
 
 #[test]
-fn analysis_shows_both_intervals_and_which_decides() {
+fn a_result_has_the_intervals_with_and_without_covariates() {
     let [inputs, _] = run(
         Scenario {
             skewed: false,
@@ -646,23 +639,20 @@ fn analysis_shows_both_intervals_and_which_decides() {
         },
         5,
     );
-    let line = &analysis::contrasts(&inputs, 0.05).unwrap()[0].status();
-    let shown = line.adjustment.as_ref().unwrap();
-    assert_eq!(shown.decides, "adjusted");
-    assert_eq!(shown.covariates[0].attribute, "before-0");
-    assert!(
-        close(shown.covariates[0].theta, RHO / 3.0, 0.05, 0.0),
-        "{shown:?}"
-    );
-    assert!((shown.variance_reduction - RHO * RHO).abs() < 0.05);
-    assert!(line.upper - line.lower < 0.8 * (shown.upper - shown.lower));
+    let found = judge(&inputs).unwrap();
+    let theta = found.theta(0, 1);
+    assert!(close(theta[0], RHO / 3.0, 0.05, 0.0), "{theta:?}");
+
+    let cell = &found.result.metrics[0].cells[1];
+    let (_, _, (lower, upper)) = found.unadjusted(0, 1).unwrap();
+    assert!((cell.variance_reduction() - RHO * RHO).abs() < 0.05);
+    assert!(cell.difference_upper() - cell.difference_lower() < 0.8 * (upper - lower));
 }
 
-/// A record includes theta and the variance reduction, and replays byte for byte, also from compacted
-/// moments.
+/// A record replays byte for byte, also from compacted moments.
 #[test]
 fn a_decision_on_adjusted_moments_is_replayed() {
-    for mut inputs in run(
+    for inputs in run(
         Scenario {
             shift: 0.6,
             skewed: false,
@@ -670,20 +660,16 @@ fn a_decision_on_adjusted_moments_is_replayed() {
         },
         1,
     ) {
-        inputs.weights = vec![5_000, 5_000];
-        let Verdict::Move(allocation) = thompson::decide(&inputs).unwrap() else {
-            panic!("it moves")
-        };
-        let decision = record::reallocation(&inputs, &allocation).unwrap();
-        let named = |name: &str| decision.statistics.iter().any(|number| number.name == name);
-        assert!(named("theta.before-0") && named("variance_reduction.v1"));
-        assert!(
-            decision
-                .narrative
-                .iter()
-                .any(|sentence| sentence.text.contains("before-0"))
-        );
+        let mut inputs = with_phases(inputs);
+        for cell in inputs.strata.iter_mut().flat_map(|cohort| &mut cohort.arms) {
+            cell.primary_events = cell.units;
+        }
 
+        let decision = bandit::decide(&inputs, &assess(&inputs).unwrap())
+            .unwrap()
+            .unwrap();
+        let named = |name: &str| decision.statistics.iter().any(|number| number.name == name);
+        assert!(named("difference.v1") && named("standard_error.v1"));
         for sentence in &decision.narrative {
             assert!(
                 sentence.numbers.iter().all(|name| named(name)),
@@ -713,7 +699,7 @@ fn inputs_that_lack_a_product_are_refused() {
     let refused = |change: &dyn Fn(&mut v1::DecisionInputs)| {
         let mut inputs = inputs.clone();
         change(&mut inputs);
-        table(&inputs, &inputs.metrics[0], Scope::Generation).is_err()
+        table(&inputs, &inputs.metrics[0]).is_err()
     };
 
     assert!(refused(&|inputs| inputs.pairs.clear()));
@@ -760,12 +746,16 @@ fn a_capped_metric_is_read_by_unit_and_adjusted_by_cluster() {
     let [plain, adjusted] = contrasts(&by_unit, 0);
     let [plain_compacted, adjusted_compacted] = contrasts(&compacted, 0);
     assert_eq!(plain_compacted, plain);
-    assert!(close(
-        adjusted_compacted.variance,
-        adjusted.variance,
-        0.05,
-        0.0
-    ));
+    let squares = |inputs: &v1::DecisionInputs| {
+        let table = table(inputs, &inputs.metrics[0]).unwrap();
+        table
+            .strata
+            .iter()
+            .flatten()
+            .map(|cell| cell.squares)
+            .sum::<f64>()
+    };
+    assert!(close(squares(&compacted), squares(&by_unit), 0.05, 0.0));
 
     assert!(
         (adjusted_compacted.difference - adjusted.difference).abs()
@@ -774,7 +764,7 @@ fn a_capped_metric_is_read_by_unit_and_adjusted_by_cluster() {
 
     compacted.pairs.clear();
     compacted.covariates.clear();
-    let table = table(&compacted, &compacted.metrics[0], Scope::Generation).unwrap();
+    let table = table(&compacted, &compacted.metrics[0]).unwrap();
     assert!(
         table
             .strata
@@ -799,6 +789,7 @@ fn any_look(compacted: bool, thompson_learns: bool, seed: u64) -> (bool, bool, b
     inputs.metrics[0].role = v1::Role::Secondary as i32;
     inputs.metrics[1].role = v1::Role::Primary as i32;
     let mut guard = inputs.metrics[1].clone();
+    "guard".clone_into(&mut guard.metric);
     guard.role = v1::Role::Guardrail as i32;
     guard.limit_basis_points = 500;
     inputs.metrics.push(guard);
@@ -835,11 +826,11 @@ fn any_look(compacted: bool, thompson_learns: bool, seed: u64) -> (bool, bool, b
             .collect();
 
         inputs.log_time_ms += 1_200_000;
-        tripped |= guardrail::trip(&inputs).unwrap().is_some();
-        won |= winner::winner(&inputs).unwrap().is_some();
+        let assessment = assess(&inputs).unwrap();
+        tripped |= assessment.harms.iter().any(Harm::trips);
+        won |= assessment.winner().is_some();
         for metric in 0..3 {
-            let all = adjust(&table(&inputs, &inputs.metrics[metric], Scope::Generation).unwrap());
-            let all = all.unwrap().unwrap();
+            let all = adjusted(&inputs, metric);
             if let Some(contrast) = all.contrast(1) {
                 let planned = confidence::planned_for_pair(inputs.planned_units, 2);
                 let interval = confidence::interval(&contrast, planned, 0.05 / 3.0);
@@ -848,8 +839,8 @@ fn any_look(compacted: bool, thompson_learns: bool, seed: u64) -> (bool, bool, b
             }
         }
 
-        if thompson_learns && let Verdict::Move(allocation) = thompson::decide(&inputs).unwrap() {
-            inputs.weights = allocation.weights;
+        if thompson_learns {
+            inputs.weights = wanted_weights(&inputs, &assessment);
         }
     }
 

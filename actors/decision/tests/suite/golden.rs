@@ -4,9 +4,8 @@ use std::path::Path;
 
 use featureops_decision::best::{Posterior, probability_best};
 use featureops_decision::confidence;
-use featureops_decision::contrast::adjust;
-use featureops_decision::moments::{Scope, table};
-use featureops_decision::policy::thompson;
+use featureops_decision::estimator::ledger::means;
+use featureops_decision::result::assess;
 use featureops_decision::sample_ratio::{Shares, p_value};
 use featureops_decision::special::normal_cdf;
 use featureops_proto::v1;
@@ -96,8 +95,9 @@ fn check_best_arm(folder: &Path) {
 
         // The policy's Beta posteriors agree with the reference's samples from a thousand units on.
         if cells.iter().all(|(units, _)| *units >= 1_000) {
-            let (p_best, _) = thompson::beliefs(&proportions(&[cells])).unwrap().unwrap();
-            for (ours, peer) in p_best
+            let beliefs = assess(&proportions(&[cells])).unwrap().beliefs.unwrap();
+            for (ours, peer) in beliefs
+                .p_best
                 .iter()
                 .zip(case["peer_best_arm_prob"].as_array().unwrap())
             {
@@ -253,8 +253,7 @@ fn check_contrasts(folder: &Path) {
         }];
 
         inputs.strata[0].arms = vec![moments(&case["control"]), moments(&case["treatment"])];
-        let table = table(&inputs, &inputs.metrics[0], Scope::Everything).unwrap();
-        let contrast = adjust(&table)
+        let contrast = means(&inputs, &inputs.metrics[0])
             .unwrap()
             .and_then(|adjusted| adjusted.contrast(1));
         let absolute = &case["expected"]["absolute"];
@@ -275,6 +274,13 @@ fn check_contrasts(folder: &Path) {
         };
 
         same(contrast.difference, &expected["estimate"]);
+
+        // A small or thin sample gets the variance under no effect, if that is larger than the reference's.
+        if contrast.variance.to_bits() == contrast.null_variance.to_bits() {
+            let least = expected["se"].as_f64().unwrap() * (1.0 - 1e-6);
+            assert!(contrast.standard_error() >= least, "{id}");
+            continue;
+        }
         same(contrast.standard_error(), &expected["se"]);
         let p = 2.0 * normal_cdf(-(contrast.difference / contrast.standard_error()).abs());
 
@@ -297,7 +303,6 @@ fn check_contrasts(folder: &Path) {
         for plan in [1_000.0, 5_000.0, 50_000.0] {
             let sequence = &absolute[format!("sequential_{plan}").as_str()];
             if let Some(ends) = sequence["ci"].as_array() {
-                // The reference counts all units, whereas decisions count the equivalent balanced pair.
                 let radius =
                     confidence::two_sided_radius(confidence::ratio(units, plan, 0.05), 0.05);
                 same(

@@ -21,7 +21,6 @@ mod owner;
 mod peeking;
 mod properties;
 mod ramp;
-mod regret;
 mod running;
 mod sample_ratio;
 mod segments;

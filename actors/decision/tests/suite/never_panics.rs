@@ -2,8 +2,9 @@
 
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, FrozenView, Owner};
-use featureops_decision::policy::thompson::{self, Verdict};
-use featureops_decision::{analysis, blocks, guardrail, replay, winner};
+use featureops_decision::policies::bandit;
+use featureops_decision::result::judge;
+use featureops_decision::{blocks, replay, weights};
 use featureops_proto::v1;
 use proptest::prelude::*;
 
@@ -192,9 +193,12 @@ fn inputs() -> impl Strategy<Value = v1::DecisionInputs> {
 }
 
 fn answers(inputs: v1::DecisionInputs) -> Result<(), TestCaseError> {
-    if let Ok(Verdict::Move(allocation)) = thompson::decide(&inputs) {
+    let found = judge(&inputs);
+    if let Ok(found) = &found
+        && let Ok(Some(allocation)) = bandit::allocation(&inputs, &found.assessment)
+    {
         prop_assert!(
-            thompson::bounds_of(&inputs)
+            weights::bounds_of(&inputs)
                 .unwrap()
                 .hold(&allocation.weights)
         );
@@ -207,12 +211,14 @@ fn answers(inputs: v1::DecisionInputs) -> Result<(), TestCaseError> {
         );
     }
 
-    let _ = guardrail::trip(&inputs);
-    let _ = winner::winner(&inputs);
-    for line in analysis::contrasts(&inputs, analysis::ALPHA).unwrap_or_default() {
-        prop_assert!(
-            !line.contrast.variance.is_nan() && !line.lower.is_nan() && !line.upper.is_nan()
-        );
+    let rows = found.iter().flat_map(|found| &found.result.metrics);
+    for cell in rows.flat_map(|row| &row.cells) {
+        let numbers = [
+            cell.standard_error(),
+            cell.difference_lower(),
+            cell.difference_upper(),
+        ];
+        prop_assert!(!numbers.into_iter().any(f64::is_nan), "{cell:?}");
     }
 
     for block in blocks::blocks(&inputs) {

@@ -3,6 +3,8 @@
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, FrozenView, Owner, Recent};
 use featureops_decision::replay::{Unavailable, replay};
+use featureops_proto::internal::rules_versions;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::decision::{Action as Kind, Status};
 use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::{self, AutonomyLevel as Level};
@@ -10,14 +12,14 @@ use featureops_proto::{ALARM_POLICY, ErrorCode, log};
 use prost::Message as _;
 
 use crate::harness;
-use crate::harness::{converted, metric, proportions};
+use crate::harness::{converted, metric, proportions, with_phases};
 
 /// Two arms, the second clearly better, growth at A4.
 fn view() -> FrozenView {
-    let mut inputs = proportions(&[
+    let mut inputs = with_phases(proportions(&[
         vec![(2_000, 100), (2_000, 130)],
         vec![(2_000, 120), (2_000, 150)],
-    ]);
+    ]));
 
     inputs.metrics.push(v1::MetricInput {
         metric: "errors".to_owned(),
@@ -121,11 +123,7 @@ fn a_better_arm_gets_traffic_and_the_record_is_complete() {
 
     assert_eq!(decision.inverse.as_ref().unwrap().runs, view().runs);
     assert!(decision.expected_effect.is_some() && decision.seed != 0 && decision.time.is_some());
-    assert!(
-        decision.alternatives.len() >= 2
-            && !decision.bounds.is_empty()
-            && !decision.thresholds.is_empty()
-    );
+    assert!(decision.alternatives.len() >= 2 && !decision.thresholds.is_empty());
 
     let names: Vec<&str> = decision
         .statistics
@@ -389,7 +387,7 @@ fn trips_take_priority_and_ignore_holds_on_growth() {
 
     assert_eq!(
         (decision.variant.as_str(), decision.policy.as_str()),
-        ("v1", "guardrail/1")
+        ("v1", "guardrail/3")
     );
 
     assert!(decision.inverse.as_ref().unwrap().resume && decision.weights_before.is_empty());
@@ -437,6 +435,10 @@ fn a_winner_is_proposed_once_and_never_applied() {
 
     view.recent.clear();
     view.inputs.policy = v1::experiment::Policy::Fixed as i32;
+    assert_eq!(decide(&view).unwrap().action(), Kind::Promote);
+
+    // Without an optimizer record, a user who saw two arms counts in both.
+    view.inputs.optimizer = None;
     assert_eq!(decide(&view).unwrap().action(), Kind::Promote);
     view.inputs.crossed_units = 2_000;
     assert!(
@@ -534,6 +536,128 @@ fn replay_gives_the_same_bytes_or_reports_what_is_missing() {
             }),
             Err(Unavailable::NoInputs)
         );
+    }
+}
+
+#[test]
+fn a_decision_of_earlier_rules_is_unavailable_and_never_different() {
+    let decision = decide(&view()).unwrap();
+    for version in [rules_versions::AUTOPILOT, rules_versions::DIRECT_SHIP] {
+        let mut old = decision.clone();
+        let inputs = old.inputs.as_mut().unwrap();
+        inputs.optimizer.as_mut().unwrap().rules_version = version;
+        assert_eq!(replay(&old), Err(Unavailable::Rules(version)));
+    }
+
+    for engine in ["featureops-decision/1", "featureops-decision/2"] {
+        for view in without_phases(&view()) {
+            let old = v1::Decision {
+                engine: engine.to_owned(),
+                ..decide(&view).unwrap()
+            };
+            assert_eq!(replay(&old), Err(Unavailable::Engine(engine.to_owned())));
+        }
+    }
+}
+
+/// The view on autopilot under rules 0, under rules 2, and under rules 2 with a confirmation that is due.
+fn without_phases(view: &FrozenView) -> [FrozenView; 3] {
+    let second = v1::OptimizerInputs {
+        auto_promote: true,
+        ..Default::default()
+    };
+    let confirming = v1::OptimizerInputs {
+        confirmation: Some(v1::Confirmation {
+            variant: "v1".to_owned(),
+            start_ms: 0,
+        }),
+        ..second.clone()
+    };
+
+    [None, Some(second), Some(confirming)].map(|optimizer| {
+        let mut view = view.clone();
+        view.growth = Level::A5Autopilot;
+        view.inputs.optimizer = optimizer;
+        view
+    })
+}
+
+#[test]
+fn without_phases_growth_needs_approval_and_replays() {
+    for (view, action) in [(view(), Kind::Reallocate), (won(), Kind::Promote)] {
+        for view in without_phases(&view) {
+            let decision = decide(&view).unwrap();
+            assert_eq!(
+                (
+                    decision.action(),
+                    decision.status(),
+                    decision.needs_approval
+                ),
+                (action, Status::Proposed, true)
+            );
+            assert!(
+                decision
+                    .narrative
+                    .last()
+                    .unwrap()
+                    .text
+                    .contains("start a new one")
+            );
+            assert_eq!(replay(&decision).unwrap(), decision);
+        }
+    }
+}
+
+#[test]
+fn without_phases_a_guardrail_trips_by_itself() {
+    for view in without_phases(&harmful()) {
+        let decision = decide(&view).unwrap();
+        assert_eq!(
+            (
+                decision.action(),
+                decision.status(),
+                decision.needs_approval
+            ),
+            (Kind::Trip, Status::Applied, false)
+        );
+        assert_eq!(replay(&decision).unwrap(), decision);
+    }
+}
+
+#[test]
+fn without_phases_a_winner_is_proposed_once_and_new_shares_once_a_day() {
+    for mut view in without_phases(&won()) {
+        let now = view.inputs.log_time_ms;
+        for status in [Status::Proposed, Status::Rejected] {
+            let ship = Recent {
+                action: Kind::Promote,
+                status,
+                generation: 1,
+                variant: "v1".to_owned(),
+                ..Recent::default()
+            };
+            let shares = |age_ms: i64| Recent {
+                action: Kind::Reallocate,
+                status,
+                generation: 1,
+                weights_after: vec![4_000, 6_000],
+                time_ms: now - age_ms,
+                ..Recent::default()
+            };
+
+            view.recent = vec![ship.clone(), shares(DAY_MS - 1)];
+            assert!(decide(&view).is_none(), "{status:?}");
+            view.recent = vec![ship, shares(DAY_MS)];
+            assert_eq!(decide(&view).unwrap().action(), Kind::Reallocate);
+        }
+    }
+}
+
+#[test]
+fn without_phases_a_bandit_learns_from_a_sum_whose_events_were_never_counted() {
+    for mut view in without_phases(&view()) {
+        view.inputs.metrics[0].set_kind(v1::metric::Kind::Count);
+        assert_eq!(decide(&view).unwrap().action(), Kind::Reallocate);
     }
 }
 

@@ -1,17 +1,17 @@
-//! Properties, and a second, naive model for each formula: brute-force integration, draws, and least squares on rows.
+//! Properties, and a second, naive model for each formula: brute-force integration and draws.
 
 use featureops_decision::best::{Posterior, probability_best};
 use featureops_decision::chance::Chance;
-use featureops_decision::contrast::{Adjusted, adjust};
-use featureops_decision::moments::{Cell, Scope, Table, table};
-use featureops_decision::policy::thompson::{self, Verdict};
-use featureops_decision::policy::weights::Bounds;
+use featureops_decision::moments::table;
+use featureops_decision::policies::bandit;
+use featureops_decision::result::assess;
 use featureops_decision::sample_ratio::{Shares, p_value};
+use featureops_decision::weights::Bounds;
 use featureops_proto::v1;
 use proptest::prelude::*;
 use statrs::distribution::{Beta, Continuous, ContinuousCDF, Normal};
 
-use crate::harness::{close, metric, proportions, slot};
+use crate::harness::{adjusted, close, metric, proportions, slot};
 
 fn cases(cases: u32) -> ProptestConfig {
     ProptestConfig {
@@ -198,174 +198,9 @@ proptest! {
 
 // ---- contrasts ----
 
-/// Least squares on rows by the normal equations with Gauss elimination: arm 0 and the strata's own means as columns.
-fn naive_effects(rows: &[(usize, usize, f64, f64)], arms: usize, strata: usize) -> Vec<f64> {
-    let size = strata + arms - 1;
-    let mut system = vec![vec![0.0; size + 1]; size];
-    for (stratum, arm, value, weight) in rows {
-        let mut x = vec![0.0; size];
-        x[*stratum] = 1.0;
-        if *arm > 0 {
-            x[strata + arm - 1] = 1.0;
-        }
-        for row in 0..size {
-            for column in 0..size {
-                system[row][column] += weight * x[row] * x[column];
-            }
-            system[row][size] += weight * x[row] * value;
-        }
-    }
-
-    for pivot in 0..size {
-        let best = (pivot..size)
-            .max_by(|a, b| system[*a][pivot].abs().total_cmp(&system[*b][pivot].abs()))
-            .unwrap();
-        system.swap(pivot, best);
-        let chosen = system[pivot].clone();
-        for (_, row) in system
-            .iter_mut()
-            .enumerate()
-            .filter(|(row, _)| *row != pivot)
-        {
-            let factor = row[pivot] / chosen[pivot];
-            for (value, chosen) in row.iter_mut().zip(&chosen) {
-                *value -= factor * chosen;
-            }
-        }
-    }
-
-    (0..arms - 1)
-        .map(|arm| system[strata + arm][size] / system[strata + arm][strata + arm])
-        .collect()
-}
-
-/// Cells of rows, with the stratum weights the method defines.
-fn cells_of(rows: &[(usize, usize, f64)], arms: usize, strata: usize) -> (Table, Vec<f64>) {
-    let mut table = Table {
-        arms,
-        strata: vec![vec![Cell::default(); arms]; strata],
-        proportion: false,
-    };
-
-    let group = |stratum: usize, arm: Option<usize>| -> Vec<f64> {
-        rows.iter()
-            .filter(|row| row.0 == stratum && arm.is_none_or(|arm| arm == row.1))
-            .map(|row| row.2)
-            .collect()
-    };
-
-    let moments = |values: &[f64]| {
-        let mean = values.iter().sum::<f64>() / values.len() as f64;
-        (
-            mean,
-            values
-                .iter()
-                .map(|value| (value - mean) * (value - mean))
-                .sum::<f64>(),
-        )
-    };
-
-    let mut pooled = 0.0;
-    for (stratum, cells) in table.strata.iter_mut().enumerate() {
-        pooled += moments(&group(stratum, None)).1;
-        for (arm, cell) in cells.iter_mut().enumerate() {
-            let values = group(stratum, Some(arm));
-            if !values.is_empty() {
-                let (mean, squares) = moments(&values);
-                *cell = Cell {
-                    units: values.len() as f64,
-                    mean,
-                    squares,
-                    clusters: 0.0,
-                };
-            }
-        }
-    }
-
-    let pooled = pooled / rows.len() as f64;
-    let weights = (0..strata)
-        .map(|stratum| {
-            let values = group(stratum, None);
-            (values.len() as f64 + 400.0) / (moments(&values).1 + 400.0 * pooled)
-        })
-        .collect();
-
-    (table, weights)
-}
-
-proptest! {
-    #![proptest_config(cases(64))]
-
-    #[test]
-    fn effects_equal_least_squares_on_rows(
-        seed in any::<u64>(), arms in 2_usize..5, strata in 2_usize..7, count in 60_usize..200
-    ) {
-        let mut rng = Chance::from_seed(seed);
-        // Every arm appears in the first stratum, so that all are linked.
-        let mut rows: Vec<(usize, usize, f64)> = (0..arms).map(|arm| (0, arm, rng.unit())).collect();
-        rows.extend((0..strata).map(|stratum| (stratum, 0, rng.unit())));
-        for _ in 0..count {
-            let stratum = (rng.unit() * strata as f64) as usize;
-            let arm = (rng.unit() * rng.unit() * arms as f64) as usize;
-            rows.push((stratum, arm, stratum as f64 + 0.3 * arm as f64 + rng.unit() * (1.0 + stratum as f64)));
-        }
-        let (table, weights) = cells_of(&rows, arms, strata);
-        let adjusted = adjust(&table).unwrap().unwrap();
-        let weighted: Vec<_> = rows.iter().map(|(stratum, a, value)| (*stratum, *a, *value, weights[*stratum])).collect();
-        for (arm, naive) in naive_effects(&weighted, arms, strata).into_iter().enumerate() {
-            let ours = adjusted.contrast(arm + 1).unwrap().difference;
-            prop_assert!(close(ours, naive, 1e-9, 1e-9), "{ours} against {naive}");
-        }
-    }
-
-    #[test]
-    fn quasi_variances_are_the_best_fit_to_the_contrasts_they_stand_for(
-        cells in prop::collection::vec(prop::collection::vec((200_u64..2_000, 0.05..0.3_f64), 4), 2..12)
-    ) {
-        // The cells with `first` as the reference arm: the variance of every pair of arms can be asked for.
-        let from = |first: usize| {
-            let counted = |(units, rate): &(u64, f64)| (*units, (*units as f64 * rate) as u64);
-            let turned = |row: &Vec<_>| (0..4).map(|arm| counted(&row[(first + arm) % 4])).collect();
-            adjusted(&proportions(&cells.iter().map(turned).collect::<Vec<_>>()))
-        };
-        let adjusted = from(0);
-        let variances: Vec<Vec<f64>> = (0..4)
-            .map(|first| {
-                let adjusted = from(first);
-                let to = |arm: usize| adjusted.contrast((arm + 4 - first) % 4).map_or(0.0, |pair| pair.variance);
-                (0..4).map(to).collect()
-            })
-            .collect();
-        let variance = |left: usize, right: usize| variances[left][right];
-        let misfit = |quasi_variances: &[f64]| -> f64 {
-            (0..4)
-                .flat_map(|left| (0..left).map(move |right| (left, right)))
-                .map(|(left, right)| ((quasi_variances[left] + quasi_variances[right]) / variance(left, right) - 1.0).powi(2))
-                .sum()
-        };
-        let q: Vec<f64> = adjusted.arms.iter().map(|arm| arm.variance).collect();
-        for arm in 0..4 {
-            // An approximation: one number an arm for six covariances. Cells may differ 60-fold here.
-            prop_assert!(arm == 0 || close(q[0] + q[arm], variance(arm, 0), 0.5, 0.0));
-            // And the best there is: no nearby numbers fit all pairs better.
-            for factor in [0.98, 1.02] {
-                let mut other = q.clone();
-                other[arm] *= factor;
-                prop_assert!(misfit(&other) >= misfit(&q));
-            }
-        }
-    }
-}
-
-fn adjusted(inputs: &v1::DecisionInputs) -> Adjusted {
-    adjust(&table(inputs, &inputs.metrics[0], Scope::Generation).unwrap())
-        .unwrap()
-        .unwrap()
-}
-
 /// The standard error against the spread over repeated experiments: swing by hour, changing allocation, unequal rates.
 #[test]
-fn the_sandwich_is_the_spread_over_repetitions() {
+fn the_variance_is_the_spread_over_repetitions() {
     let runs = 4_000;
     let mut rng = Chance::from_seed(5);
     let mut estimates = [Vec::new(), Vec::new()];
@@ -388,7 +223,7 @@ fn the_sandwich_is_the_spread_over_repetitions() {
             })
             .collect();
 
-        let adjusted = adjusted(&proportions(&strata));
+        let adjusted = adjusted(&proportions(&strata), 0);
         for arm in 0..2 {
             let contrast = adjusted.contrast(arm + 1).unwrap();
             estimates[arm].push(contrast.difference);
@@ -433,14 +268,14 @@ fn a_ratio_is_compared_within_hours() {
 
     inputs.strata[0].arms = vec![arm(9_000, 1, 10), arm(1_000, 1, 10)];
     inputs.strata[1].arms = vec![arm(1_000, 3, 10), arm(9_000, 3, 10)];
-    let contrast = adjusted(&inputs).contrast(1).unwrap();
+    let contrast = adjusted(&inputs, 0).contrast(1).unwrap();
     assert!(contrast.difference.abs() < 1e-12, "{}", contrast.difference);
     assert!(contrast.variance > 0.0);
 
     // An effect of the same size in both hours comes out as itself.
     inputs.strata[0].arms[1] = arm(1_000, 2, 10);
     inputs.strata[1].arms[1] = arm(9_000, 4, 10);
-    let contrast = adjusted(&inputs).contrast(1).unwrap();
+    let contrast = adjusted(&inputs, 0).contrast(1).unwrap();
     assert!(
         close(contrast.difference, 0.1, 1e-9, 0.0),
         "{}",
@@ -450,10 +285,13 @@ fn a_ratio_is_compared_within_hours() {
 
 #[test]
 fn an_arm_that_shares_no_hour_with_control_has_no_contrast() {
-    let adjusted = adjusted(&proportions(&[
-        vec![(100, 10), (100, 12), (0, 0)],
-        vec![(0, 0), (0, 0), (300, 90)],
-    ]));
+    let adjusted = adjusted(
+        &proportions(&[
+            vec![(100, 10), (100, 12), (0, 0)],
+            vec![(0, 0), (0, 0), (300, 90)],
+        ]),
+        0,
+    );
     assert!(adjusted.contrast(1).is_some() && adjusted.contrast(2).is_none());
     assert!(close(adjusted.arms[2].mean, 0.3, 1e-12, 0.0));
 }
@@ -471,60 +309,30 @@ fn a_large_mean_keeps_its_spread() {
     let mut inputs = proportions(&[vec![(0, 0), (0, 0)]]);
     inputs.metrics = vec![metric(v1::metric::Kind::Mean, v1::Role::Primary, 0)];
     inputs.strata[0].arms = vec![cell.clone(), cell];
-    let table = table(&inputs, &inputs.metrics[0], Scope::Generation).unwrap();
+    let table = table(&inputs, &inputs.metrics[0]).unwrap();
     assert!(close(table.strata[0][0].squares, 1_000.0, 1e-12, 0.0));
 }
 
-// ---- learner's record ----
+// ---- bandit ----
 
 #[test]
-fn window_and_discount_are_honoured() {
-    let mut inputs = proportions(&[
-        vec![(1_000, 100), (1_000, 400)],
-        vec![(1_000, 100), (1_000, 100)],
-    ]);
-
-    let best = |inputs: &v1::DecisionInputs| thompson::beliefs(inputs).unwrap().unwrap().0[1];
-    assert!(best(&inputs) > 0.999);
-    let second = inputs.strata[1].start_minute;
-    inputs.learner = Some(v1::LearnerRecord {
-        window_start_minute: second,
-        ..v1::LearnerRecord::default()
-    });
-
-    assert!(close(best(&inputs), 0.5, 0.0, 1e-6));
-    inputs.log_time_ms = i64::from(second + 60) * 60_000;
-    inputs.learner = Some(v1::LearnerRecord {
-        discount_millionths: 1,
-        ..v1::LearnerRecord::default()
-    });
-
-    assert!(
-        best(&inputs) < 0.6,
-        "an hour at a millionth is forgotten: {}",
-        best(&inputs)
-    );
+fn a_prior_below_one_observation_is_refused() {
+    let mut inputs = proportions(&[vec![(1_000, 100), (1_000, 400)]]);
+    assert!(assess(&inputs).unwrap().p_best(1) > 0.999);
 
     inputs.learner = Some(v1::LearnerRecord {
         prior_beta_millionths: 500_000,
         ..v1::LearnerRecord::default()
     });
-
-    assert!(thompson::beliefs(&inputs).is_err());
+    assert!(assess(&inputs).is_err());
 }
 
 #[test]
-fn the_policy_stays_when_it_should() {
-    use featureops_decision::policy::thompson::Stay;
-    let stay = |inputs: &v1::DecisionInputs| match thompson::decide(inputs).unwrap() {
-        Verdict::Stay(stay, _) => stay,
-        Verdict::Move(allocation) => panic!("{allocation:?}"),
-    };
-    assert_eq!(
-        stay(&proportions(&[vec![(500, 50), (500, 50)]])),
-        Stay::TooSmall
-    );
-    assert_eq!(stay(&proportions(&[])), Stay::NoData);
+fn a_bandit_stays_without_data_or_a_difference() {
+    for inputs in [proportions(&[vec![(500, 50), (500, 50)]]), proportions(&[])] {
+        let assessment = assess(&inputs).unwrap();
+        assert_eq!(bandit::decide(&inputs, &assessment), Ok(None));
+    }
 }
 
 // ---- sample ratio ----

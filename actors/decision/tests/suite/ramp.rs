@@ -1,9 +1,9 @@
-//! Tests each rule of `ramp/1` (hold time, minimum units, guardrails, one step at a time) and byte-exact
+//! Tests each rule of `ramp/2` (hold time, minimum units, guardrails, one step at a time) and byte-exact
 //! replay.
 
 use featureops_decision::chance::Chance;
 use featureops_decision::owner::{Action, Config, Event, FrozenView, Owner, Recent};
-use featureops_decision::policy::ramp::{self, Verdict, Wait};
+use featureops_decision::policies::ramp::{self, Verdict, Wait};
 use featureops_decision::replay::{Unavailable, replay};
 use featureops_proto::v1::decision::{Action as Kind, Status};
 use featureops_proto::v1::experiment::State;
@@ -12,13 +12,13 @@ use proptest::prelude::*;
 use prost::Message as _;
 
 use crate::harness;
-use crate::harness::{metric, proportions};
+use crate::harness::{metric, proportions, with_phases};
 
 const STEP_MS: i64 = 60_000;
 
 /// A ramp of 1%, 5% and 50% (the last needs approval) at its first step, with every condition to advance met.
 fn view() -> FrozenView {
-    let mut inputs = proportions(&[vec![(9_900, 500), (2_000, 100)]]);
+    let mut inputs = with_phases(proportions(&[vec![(9_900, 500), (2_000, 100)]]));
     inputs.metrics.push(v1::MetricInput {
         metric: "errors".to_owned(),
         lower_is_better: true,
@@ -113,7 +113,7 @@ fn advances_after_the_hold_time_and_minimum_units() {
 
     assert_eq!(
         (decision.policy.as_str(), decision.reason.as_str()),
-        ("ramp/1", "step 2 of 3")
+        ("ramp/2", "step 2 of 3")
     );
 
     assert_eq!(
@@ -350,6 +350,28 @@ fn a_pending_or_rejected_step_is_not_proposed_again_until_the_weights_change() {
 }
 
 #[test]
+fn without_phases_every_step_is_proposed_once() {
+    let mut view = view();
+    view.inputs.optimizer = None;
+    let asked = decide(&view).unwrap();
+    assert_eq!(
+        (asked.status(), asked.needs_approval),
+        (Status::Proposed, true)
+    );
+    assert_eq!(replay(&asked).unwrap(), asked);
+
+    view.recent = vec![Recent {
+        action: Kind::Reallocate,
+        status: Status::Proposed,
+        generation: 1,
+        weights_after: asked.weights_after,
+        time_ms: view.inputs.log_time_ms,
+        ..Recent::default()
+    }];
+    assert!(decide(&view).is_none());
+}
+
+#[test]
 fn significant_harm_still_trips_the_guardrail() {
     let mut view = view();
     view.inputs.strata[0].arms[1].slots[1] = harness::slot(160, 160);
@@ -384,7 +406,7 @@ fn replay_gives_the_same_bytes() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 2_048, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: featureops_testkit::count(512, 2_048), ..ProptestConfig::default() })]
 
     /// From any state, a ramp advances exactly one step and never early.
     #[test]
@@ -405,7 +427,8 @@ proptest! {
         view.inputs.weights = vec![10_000 - weight, weight];
         view.inputs.allocated_ms = view.inputs.log_time_ms - held_ms;
         view.inputs.strata[0].arms[1].units = units;
-        view.inputs.strata[0].arms[1].slots[0] = harness::slot(0, 0);
+        let converted = i128::from(units / 20);
+        view.inputs.strata[0].arms[1].slots[0] = harness::slot(converted, converted);
         view.growth = Level::try_from(level).unwrap();
         let current = view.inputs.ramp_steps.iter().rfind(|step| step.basis_points <= weight);
         let hold_ms = current.map_or(0, |step| step.hold_seconds * 1_000);

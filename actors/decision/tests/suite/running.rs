@@ -2,14 +2,24 @@
 //! allocation while behavior swings by half over the day.
 
 use featureops_decision::analysis::arm::{Arm, Part};
+use featureops_decision::analysis::comparison::Comparison;
 use featureops_decision::analysis::effect::{Effect, Scale, Undefined, effect};
 use featureops_decision::analysis::frequentist::{Side, welch};
-use featureops_decision::analysis::running::comparisons;
+use featureops_decision::result::judge;
 use featureops_proto::v1;
 use featureops_proto::v1::metric::Kind;
 
 use crate::clusters::{Scenario, run, true_lift};
 use crate::harness::{close, is_long, metric, on_two_threads, proportions, runs, slot};
+
+/// The treatment against control, on each metric.
+fn comparisons(inputs: &v1::DecisionInputs) -> Vec<Comparison> {
+    let found = judge(inputs).unwrap();
+    found
+        .comparisons()
+        .map(|(_, mut arms)| arms.remove(0))
+        .collect()
+}
 
 fn same(ours: &Effect, theirs: &Effect) {
     for (ours, theirs) in [
@@ -46,8 +56,7 @@ fn one_stratum_gives_the_numbers_of_its_sums() {
     ]
     .map(|(units, sum, squares)| Arm::Single(Part::mean_of(units, sum, squares)));
 
-    for (metric, [control, treatment]) in inputs.metrics.iter().zip([kept, rounds]) {
-        let found = comparisons(&inputs, metric).unwrap().remove(0);
+    for (found, [control, treatment]) in comparisons(&inputs).into_iter().zip([kept, rounds]) {
         same(
             &found.relative.unwrap(),
             &effect(&control, &treatment, Scale::Relative).unwrap(),
@@ -65,16 +74,14 @@ fn an_impossible_comparison_is_reported_without_an_error() {
     let empty = proportions(&[vec![(0, 0), (0, 0)]]);
     let constant = proportions(&[vec![(100, 0), (100, 0)]]);
     for inputs in [empty, constant] {
-        let found = comparisons(&inputs, &inputs.metrics[0]).unwrap().remove(0);
+        let found = comparisons(&inputs).remove(0);
         assert_eq!(found.relative, Err(Undefined::ZeroNegativeVariance));
         assert_eq!(found.absolute, Err(Undefined::ZeroNegativeVariance));
     }
 
     // Harm must show where control has none of it.
     let none_in_control = proportions(&[vec![(100, 0), (100, 10)]]);
-    let found = comparisons(&none_in_control, &none_in_control.metrics[0])
-        .unwrap()
-        .remove(0);
+    let found = comparisons(&none_in_control).remove(0);
     assert_eq!(found.relative, Err(Undefined::BaselineVariationZero));
     let found = found.absolute.unwrap();
     assert!((found.estimate - 0.1).abs() < 1e-12, "{found:?}");
@@ -92,15 +99,12 @@ fn an_impossible_comparison_is_reported_without_an_error() {
 fn coverage(scenario: Scenario, runs: u64) -> [f64; 4] {
     let all = on_two_threads(runs, |seed| {
         let [inputs, _] = run(scenario, seed);
-        let of = |at: usize| comparisons(&inputs, &inputs.metrics[at]).unwrap().remove(0);
         let holds = |effect: Result<Effect, Undefined>, truth: f64| {
             let test = welch(&effect.unwrap(), 0.0, 0.05, Side::Both);
             test.lower <= truth && truth <= test.upper
         };
 
-        let mean = of(0);
-        let proportion = of(1);
-        let ratio = of(2);
+        let [mean, proportion, ratio] = comparisons(&inputs).try_into().unwrap();
         [
             holds(mean.absolute, scenario.shift),
             holds(mean.relative, true_lift(scenario, seed)),

@@ -6,13 +6,13 @@
 //! check as a negative control.
 
 use featureops_decision::chance::Chance;
-use featureops_decision::contrast::adjust;
-use featureops_decision::moments::{Scope, table};
-use featureops_decision::policy::thompson::{self, Verdict};
-use featureops_decision::{confidence, guardrail, winner};
+use featureops_decision::confidence;
+use featureops_decision::result::assess;
 use featureops_proto::v1;
 
-use crate::harness::{is_long, metric, on_two_threads, proportions, slot};
+use crate::harness::{
+    adjusted, is_long, metric, on_two_threads, proportions, slot, wanted_weights,
+};
 
 const HOURS: u32 = 14 * 24;
 const STEPS_PER_HOUR: u32 = 3;
@@ -31,6 +31,7 @@ struct Scenario {
     /// Added to the rate of the last arm.
     shift: f64,
     thompson: bool,
+    /// All hours are one stratum, and the shares follow the day.
     pooled: bool,
     merge: Merge,
     steps: u32,
@@ -204,6 +205,16 @@ fn run(scenario: Scenario, seed: u64, stop_at_trip: bool) -> Seen {
 
         let day = f64::from(step) / f64::from(24 * STEPS_PER_HOUR) + start;
         let base = scenario.base * (1.0 + scenario.swing * (std::f64::consts::TAU * day).sin());
+        if scenario.pooled {
+            // The treatment gets the good hours in half of the runs, and the bad ones in the rest.
+            let is_favored = (base > scenario.base) == seed.is_multiple_of(2);
+            inputs.weights = if is_favored {
+                vec![2_000, 8_000]
+            } else {
+                vec![8_000, 2_000]
+            };
+        }
+
         for _ in 0..scenario.units_per_step {
             let bucket = (rng.unit() * 10_000.0) as u32;
             let mut reach = 0;
@@ -235,14 +246,15 @@ fn run(scenario: Scenario, seed: u64, stop_at_trip: bool) -> Seen {
             inputs.strata.last_mut().unwrap().arms = stratum.iter().map(compacted).collect();
         }
         inputs.log_time_ms += 1_200_000;
+        let assessment = assess(&inputs).unwrap();
         if seen.tripped_at_units.is_none()
-            && let Some(judgement) = guardrail::trip(&inputs).unwrap()
+            && let Some(harm) = assessment.harms.iter().find(|harm| harm.trips())
         {
-            assert!(judgement.harm > 0.05);
+            assert!(harm.harm > 0.05);
             let units = inputs
                 .strata
                 .iter()
-                .map(|stratum| stratum.arms[judgement.arm].units)
+                .map(|stratum| stratum.arms[harm.arm].units)
                 .sum();
 
             seen.tripped_at_units = Some(units);
@@ -252,10 +264,8 @@ fn run(scenario: Scenario, seed: u64, stop_at_trip: bool) -> Seen {
         }
 
         if !stop_at_trip {
-            seen.won |= winner::winner(&inputs).unwrap().is_some();
-            let all = adjust(&table(&inputs, &inputs.metrics[0], Scope::Generation).unwrap())
-                .unwrap()
-                .unwrap();
+            seen.won |= assessment.winner().is_some();
+            let all = adjusted(&inputs, 0);
             if let Some(contrast) = all.contrast(scenario.arms - 1) {
                 let planned = confidence::planned_for_pair(inputs.planned_units, scenario.arms);
                 let interval = confidence::interval(&contrast, planned, 0.05);
@@ -265,10 +275,8 @@ fn run(scenario: Scenario, seed: u64, stop_at_trip: bool) -> Seen {
             }
         }
 
-        if scenario.thompson
-            && let Verdict::Move(allocation) = thompson::decide(&inputs).unwrap()
-        {
-            inputs.weights = allocation.weights;
+        if scenario.thompson {
+            inputs.weights = wanted_weights(&inputs, &assessment);
         }
     }
 
@@ -414,6 +422,7 @@ fn pooled_moments_fail_the_same_check() {
     let (trips, winners, missed) = rates(
         Scenario {
             pooled: true,
+            thompson: false,
             ..FAST
         },
         100,

@@ -43,15 +43,15 @@ fn healthy_rollouts_are_left_alone() {
     }
 }
 
-/// Records a known shortfall: with drifting arms, false rollbacks exceed the target of 5%.
+/// Records a known shortfall: with drifting arms, false rollbacks reach or exceed the target of 5%.
 ///
-/// These are the seeds of `featureops bench canary`. If the counts change, update docs/methods/guardrails.md.
+/// These are the seeds of the benchmark `canary`. If the counts change, update docs/methods/guardrails.md.
 #[test]
 fn drifting_arms_miss_the_false_rollback_target() {
     const RUNS: u64 = 420;
     for (scenario, rollbacks) in [
-        (Scenario::SlowDrift, 23.0),
-        (Scenario::FewNoisyMetrics, 25.0),
+        (Scenario::SlowDrift, 21.0),
+        (Scenario::FewNoisyMetrics, 24.0),
     ] {
         let rate = Study::run(&[scenario], 120, 9_000_000..9_000_000 + RUNS)
             .detector
@@ -72,7 +72,8 @@ fn a_few_healthy_metrics_are_rarely_even_held() {
 
 #[test]
 fn faults_are_caught_quickly_and_named() {
-    let study = Study::run(&Scenario::FAULTS, 120, 0..count(60, 800));
+    // About 96% are caught, so fewer runs could not tell that from 95%.
+    let study = Study::run(&Scenario::FAULTS, 120, 0..count(2_400, 6_000));
     assert!(
         study.detector.rate() >= 0.95 && study.detector.delay(0.5) <= 5.0,
         "{:?}",
@@ -134,13 +135,8 @@ fn actions_escalate_and_end_after_recovery() {
     let mut seen = actions(MetricRule::default(), 120, arms);
     seen.dedup();
     assert_eq!(
-        seen[..4],
-        [
-            None,
-            Some(Action::Hold),
-            Some(Action::StepDown),
-            Some(Action::Rollback)
-        ]
+        seen[..3],
+        [None, Some(Action::StepDown), Some(Action::Rollback)]
     );
 
     assert_eq!(seen.last(), Some(&None));

@@ -7,7 +7,7 @@ use featureops_detection::localize::{Leaf, localize};
 use featureops_detection::logs::{TemplateCount, grown, template};
 use featureops_detection::rca::{Series, rank, rank_against_distant_baseline};
 use featureops_testkit::count;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::{Random, rate};
 
@@ -75,14 +75,14 @@ fn a_graph_moves_blame_to_the_dependency() {
 /// Twenty flags that changed in the last hour, over the same 3,000 users. Flag 0 sets its users' error rate.
 fn culprit(random: &mut Random, exposed_rate: f64, other_rate: f64) -> Option<String> {
     let mut candidates: Vec<Candidate> = (0..20)
-        .map(|flag| candidate(flag, random.0.gen_range(0.0..60.0)))
+        .map(|flag| candidate(flag, random.0.random_range(0.0..60.0)))
         .collect();
     for _ in 0..3_000 {
-        let exposures = random.0.r#gen::<u32>() & random.0.r#gen::<u32>();
+        let exposures = random.0.random::<u32>() & random.0.random::<u32>();
         let error = Moments::of(
             random
                 .0
-                .gen_bool(if exposures & 1 == 1 {
+                .random_bool(if exposures & 1 == 1 {
                     exposed_rate
                 } else {
                     other_rate

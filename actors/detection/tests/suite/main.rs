@@ -2,13 +2,12 @@
 
 mod canary;
 mod causal;
-mod forecast;
 mod incident;
 mod series;
 
 use featureops_detection::Moments;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 struct Random(StdRng);
 

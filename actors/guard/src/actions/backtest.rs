@@ -1,4 +1,4 @@
-//! Runs the live policy over a recorded rollout, as a flag that may roll back by itself and whose share is growing.
+//! Runs the policy over a recorded rollout, as a flag that may roll back by itself and whose share is growing.
 //!
 //! The recording does not react: after a step-down, the arm's later periods still have their recorded size.
 
@@ -12,9 +12,11 @@ use featureops_proto::v1::{
 
 use crate::actions::protect;
 use crate::actions::protect::Assessment;
-use crate::checks::judge::Verdict;
-use crate::checks::sources::{Observed, PAST_PERIODS, Situation, assemble};
-use crate::versions::Policy;
+use crate::checks::harm::Verdict;
+use crate::checks::situation::Situation;
+use crate::checks::sources::assemble;
+use crate::data::observed::Observed;
+use crate::data::periods::PAST_PERIODS;
 use crate::{ALL_TRAFFIC, Measured, Traffic};
 
 const PERIOD_MS: i64 = 60_000;
@@ -126,12 +128,10 @@ pub(crate) fn play(
         grows: true,
         automatic: true,
         reach_basis_points: 10_000,
-        version: Policy::LIVE.version,
         ..GuardInputs::default()
     };
 
     let mut backtest = Backtest::default();
-    situation.chosen_policy = Policy::LIVE;
     for period in 0..periods {
         situation.first = (period - window + 1).max(0);
         situation.last = period;

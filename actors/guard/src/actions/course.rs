@@ -8,7 +8,6 @@ use featureops_proto::v1::{
 };
 
 use crate::data::periods::{HORIZON, LASTING_DOUBT_PERIODS};
-use crate::versions::Policy;
 
 /// From this many breaches on, a rollout is a suspect.
 const SUSPECT_BREACHES: u32 = 2;
@@ -48,7 +47,6 @@ pub(crate) fn is_service_wide(check: &TotalsCheck) -> bool {
 }
 
 /// Whether the rollout has kept its share through its present breach, which looks like an outage.
-#[doc(hidden)]
 #[must_use]
 pub fn waits_out_outage(course: &RolloutCourse) -> bool {
     course
@@ -58,7 +56,6 @@ pub fn waits_out_outage(course: &RolloutCourse) -> bool {
 }
 
 /// Whether a breach has left the rollout at a lower share than it had. Otherwise a breach only pauses it.
-#[doc(hidden)]
 #[must_use]
 pub fn has_lost_share(course: &RolloutCourse) -> bool {
     course.breach.is_some() && !course.has_outside_cause && !waits_out_outage(course)
@@ -159,8 +156,7 @@ fn outside_cause(inputs: &GuardInputs) -> Option<&GuardReading> {
     let breach = course.breach.as_ref()?;
     let before = breach.reading.as_ref()?;
 
-    let is_tested = Policy::of(inputs).totals_give_way
-        && course.basis_points_before_breach >= (2 * stage.basis_points).max(1)
+    let is_tested = course.basis_points_before_breach >= (2 * stage.basis_points).max(1)
         && !is_suspect(course)
         && has_waited(inputs, course);
 
@@ -272,8 +268,7 @@ fn lasting_breach(
     let has_lasted =
         present.is_some() && inputs.log_time_ms - course.breach_ms >= periods * inputs.period_ms;
     let is_due = has_lasted || (1..=inputs.log_time_ms).contains(&stage.deadline_ms);
-    let is_reported =
-        course.is_overdue || is_suspect(course) || !Policy::of(inputs).steps_back_quietly;
+    let is_reported = course.is_overdue || is_suspect(course);
     let findings = vec![
         present
             .or(course.breach.as_ref()?.reading.as_ref())?
@@ -289,8 +284,7 @@ fn lasting_breach(
 /// A guardrail that only holds takes no further step, so its rollout would otherwise wait for the deadline unannounced.
 fn is_lasting_hold(inputs: &GuardInputs, stage: &GuardStage, harm: Option<&GuardReading>) -> bool {
     let long_ago = 1..=inputs.log_time_ms - LASTING_BREACH_PERIODS * inputs.period_ms;
-    Policy::of(inputs).reports_lasting_holds
-        && stage.due_ms <= inputs.log_time_ms
+    stage.due_ms <= inputs.log_time_ms
         && harm
             .iter()
             .flat_map(|reading| &reading.rule)
@@ -304,7 +298,7 @@ fn is_lasting_hold(inputs: &GuardInputs, stage: &GuardStage, harm: Option<&Guard
 /// A service-wide reading that has been raised for long. Such readings also show harm that reaches control.
 fn lasting_total<'a>(inputs: &'a GuardInputs, stage: &GuardStage) -> Option<&'a GuardReading> {
     let long_ago_ms = inputs.log_time_ms - LASTING_BREACH_PERIODS * inputs.period_ms;
-    if !Policy::of(inputs).reports_lasting_holds || stage.due_ms > long_ago_ms {
+    if stage.due_ms > long_ago_ms {
         return None;
     }
     let is_raised =

@@ -8,7 +8,6 @@ use crate::actions::course;
 use crate::actions::harms::of_gate;
 use crate::actions::protect::Assessment;
 use crate::data::periods::{BLIP_PERIODS, LASTING_DOUBT_PERIODS};
-use crate::versions::Policy;
 
 /// The present probable harm. A metric per user looks worse by chance too often to count, and a guardrail that only holds
 /// has a longer wait of its own.
@@ -51,9 +50,6 @@ pub fn follow(
     let Some((_, course)) = course::of(inputs) else {
         return false;
     };
-    if !Policy::of(inputs).follows_doubts {
-        return false;
-    }
 
     let now_ms = inputs.log_time_ms;
     let before = [record.doubt_ms, record.doubt_absent_ms];
@@ -103,7 +99,7 @@ mod tests {
     const MINUTE_MS: i64 = 60_000;
 
     /// The first minute in which a rollout at 1% is rolled back, if its gate shows a harmful p99 in some minutes.
-    fn minute_of_rollback(policy: Policy, is_harmful: fn(i64) -> bool) -> Option<i64> {
+    fn minute_of_rollback(is_harmful: fn(i64) -> bool) -> Option<i64> {
         let arm = |variant: &str, basis_points| GuardArm {
             variant: variant.to_owned(),
             basis_points,
@@ -127,7 +123,6 @@ mod tests {
 
         (1..60).find(|&minute| {
             let mut inputs = GuardInputs {
-                version: policy.version,
                 log_time_ms: minute * MINUTE_MS,
                 period_ms: MINUTE_MS,
                 automatic: true,
@@ -154,20 +149,16 @@ mod tests {
 
     #[test]
     fn serious_harm_at_the_smallest_share_rolls_back_once_it_has_lasted() {
+        assert_eq!(minute_of_rollback(|minute| minute >= 20), Some(30));
         assert_eq!(
-            minute_of_rollback(Policy::LIVE, |minute| minute >= 20),
-            Some(30)
-        );
-        assert_eq!(
-            minute_of_rollback(Policy::LIVE, |minute| minute % 3 != 0),
+            minute_of_rollback(|minute| minute % 3 != 0),
             Some(11),
             "short gaps"
         );
         assert_eq!(
-            minute_of_rollback(Policy::LIVE, |minute| minute % 14 < 7),
+            minute_of_rollback(|minute| minute % 14 < 7),
             None,
             "long gaps"
         );
-        assert_eq!(minute_of_rollback(Policy::GUARD_6, |_| true), None);
     }
 }

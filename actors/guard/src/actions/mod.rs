@@ -1,11 +1,9 @@
 //! Decides what to do about the checks' findings, and records each decision so that it replays.
 
 pub mod backtest;
-#[doc(hidden)]
 pub mod course;
-#[doc(hidden)]
 pub mod doubt;
 mod harms;
 pub mod protect;
 pub(crate) mod record;
-pub(crate) mod replay;
+pub mod replay;

@@ -2,7 +2,7 @@
 //!
 //! The flag's owner calls `assess` for the findings, and then `decide` for the decisions. Both are pure functions of their inputs.
 //!
-//! It also advances rollouts, and follows their [`crate::actions::course`]. [`crate::versions`] says what earlier policies lack.
+//! It also advances rollouts, and follows their [`crate::actions::course`].
 //!
 //! A hold lasts at least five periods, and a variant is stepped down at most once in 15. Unless a failure rate is gross, a
 //! rollback follows a step-down by a quarter of a period. Below autonomy A3, no decision applies without approval.
@@ -17,7 +17,7 @@ use featureops_proto::v1::{
 use prost::Message as _;
 
 use crate::ALL_TRAFFIC;
-use crate::actions::record::{ENGINE, MAX_FINDINGS, render};
+use crate::actions::record::{ENGINE, MAX_FINDINGS, POLICY, VERSION, render};
 use crate::actions::{course, harms, record};
 use crate::checks::harm::{Harm, Verdict};
 use crate::checks::judge::judge;
@@ -25,10 +25,7 @@ use crate::checks::shift;
 use crate::data::periods::{GRACE_PERIODS, HORIZON, LASTING_DOUBT_PERIODS};
 use crate::data::readings::{reading, with_all_traffic};
 use crate::report::{reasons, rollout_notice};
-use crate::versions::Policy;
 
-/// The name under which decisions are recorded if their inputs do not say which version of the guard's rules applies.
-pub const POLICY: &str = Policy::GUARD_2.name;
 const MAX_RECORDED_SERIES: usize = 24;
 const MAX_RECORDED_BYTES: usize = 600 << 10;
 
@@ -104,7 +101,6 @@ impl Assessment {
     }
 
     /// Whether a metric is getting worse fast enough that it may soon cross its limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_rising(&self) -> bool {
         self.verdicts.iter().any(|(_, verdict)| verdict.is_rising)
@@ -230,8 +226,7 @@ fn lasts_at_smallest_share(
         }
     };
 
-    Policy::of(inputs).follows_doubts
-        && has_lasted
+    has_lasted
         && harm.gross
         && !harm.is_forecast
         && harm.caveat.is_empty()
@@ -378,11 +373,11 @@ pub fn is_held(progress: &GuardProgress) -> bool {
 /// A decision of the guard. The text is its reason, and is used if no test result explains the decision.
 type Step = (GuardDecision, String);
 
-fn without_findings(inputs: &GuardInputs, action: GuardAction, coverage: &GuardCoverage) -> Step {
+fn without_findings(action: GuardAction, coverage: &GuardCoverage) -> Step {
     let reason = format!(
         "{}: {}",
         reasons::step(action, "", (0, 0)),
-        reasons::recorded_problem(inputs, coverage)
+        reasons::problem(coverage)
     );
     (
         GuardDecision {
@@ -411,7 +406,7 @@ fn hold_or_release(inputs: &GuardInputs, assessment: &Assessment) -> Option<Step
         } else if (can_grow || inputs.promotes)
             && let Some(coverage) = blind
         {
-            return Some(without_findings(inputs, GuardAction::Hold, coverage));
+            return Some(without_findings(GuardAction::Hold, coverage));
         }
     }
 
@@ -443,7 +438,6 @@ fn is_waiting(coverage: &GuardCoverage) -> bool {
 }
 
 /// The guardrail that keeps a rollout waiting for a reason other than harm, such as missing data.
-#[doc(hidden)]
 #[must_use]
 pub fn obstacle(inputs: &GuardInputs) -> Option<&GuardCoverage> {
     inputs
@@ -454,7 +448,6 @@ pub fn obstacle(inputs: &GuardInputs) -> Option<&GuardCoverage> {
 }
 
 /// The first finding of harm that keeps a rollout from advancing.
-#[doc(hidden)]
 #[must_use]
 pub fn harm(assessment: &Assessment) -> Option<&GuardReading> {
     let shared = assessment
@@ -499,7 +492,6 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
     };
     let missing = || {
         let (guard, reason) = without_findings(
-            inputs,
             GuardAction::Rollback,
             inputs.coverage.iter().find(opted_in)?,
         );
@@ -548,11 +540,10 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
 }
 
 fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
-    let name = Policy::of(&inputs).name;
     if guard.turn != 0 {
-        return record::of_turn(inputs, guard, name);
+        return record::of_turn(inputs, guard);
     } else if !guard.findings.is_empty() {
-        return render(inputs, guard, name);
+        return render(inputs, guard);
     }
 
     let is_rollback = guard.action() == GuardAction::Rollback;
@@ -581,7 +572,7 @@ fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
             decision::Action::Reallocate
         }
         .into(),
-        policy: name.to_owned(),
+        policy: POLICY.to_owned(),
         engine: ENGINE.to_owned(),
         traffic_moved_basis_points: if is_rollback {
             before.iter().skip(1).sum::<u32>().min(10_000)
@@ -663,6 +654,7 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
     });
     problems.truncate(MAX_FINDINGS);
     GuardInputs {
+        version: VERSION,
         series: order
             .into_iter()
             .map(|(_, series)| series.clone())
@@ -683,7 +675,7 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
         coverage: problems,
         arms: inputs.arms.clone(),
         progress: inputs.progress.clone(),
-        calibration: inputs.calibration.clone(),
+        calibration: Vec::new(),
         rejected: inputs.rejected.clone(),
         gate: inputs.gate.iter().take(MAX_FINDINGS).cloned().collect(),
         stage: inputs.stage.clone(),

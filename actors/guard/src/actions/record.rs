@@ -1,4 +1,4 @@
-//! Turns a policy's findings into the record of a decision.
+//! Turns the policy's findings into the record of a decision.
 
 use featureops_detection::canary::next_stage;
 use featureops_proto::v1::{
@@ -8,18 +8,17 @@ use featureops_proto::v1::{
 
 use crate::actions::course;
 use crate::data::periods::HORIZON;
-use crate::report::{plain_readings, reasons, rollout_notice};
-use crate::versions::Policy;
+use crate::report::{names, plain_readings, reasons, rollout_notice};
 
+/// The name that decisions record. Whatever changes a decision on the same inputs raises its number, and [`VERSION`].
+pub(crate) const POLICY: &str = "guard/7";
+/// The number in [`POLICY`], which a decision's inputs record.
+pub(crate) const VERSION: u32 = 7;
 pub(crate) const ENGINE: &str = "detection/1";
 pub(crate) const MAX_FINDINGS: usize = 16;
 
 /// Builds the record of a decision from its findings: the new traffic split, the figures and the explanation.
-pub(crate) fn render(
-    inputs: GuardInputs,
-    mut guard: GuardDecision,
-    policy: &str,
-) -> Option<Decision> {
+pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision) -> Option<Decision> {
     let action = guard.action();
     let finding = guard.findings.first()?.clone();
     let Split {
@@ -30,7 +29,7 @@ pub(crate) fn render(
 
     let number = |name: &str, value: f64| Number {
         name: name.to_owned(),
-        value: reasons::digits(value, 10),
+        value: names::digits(value, 10),
     };
 
     let sentence = |text: String, numbers: &[&str]| Sentence {
@@ -45,10 +44,7 @@ pub(crate) fn render(
         number("users_protected", guard.users_protected as f64),
     ];
 
-    let observed = match plain_readings::leading(&guard.findings) {
-        Some(leading) if Policy::of(&inputs).has_plain_wording => plain_readings::finding(leading),
-        _ => reasons::finding(&finding),
-    };
+    let observed = plain_readings::finding(plain_readings::leading(&guard.findings)?);
 
     let step = if guard.undo {
         "Undo the rollout".to_owned()
@@ -114,7 +110,7 @@ pub(crate) fn render(
             decision::Action::Reallocate
         }
         .into(),
-        policy: policy.to_owned(),
+        policy: POLICY.to_owned(),
         engine: ENGINE.to_owned(),
         weights_after,
         traffic_moved_basis_points: moved.min(10_000),
@@ -206,7 +202,7 @@ pub(crate) fn at_share(inputs: &GuardInputs, share: u32) -> Vec<u32> {
 }
 
 /// The record of a turn in a rollout's course.
-pub(crate) fn of_turn(inputs: GuardInputs, guard: GuardDecision, policy: &str) -> Option<Decision> {
+pub(crate) fn of_turn(inputs: GuardInputs, guard: GuardDecision) -> Option<Decision> {
     let stage = inputs.stage.as_ref()?;
     let share = match &guard.breach {
         Some(breach) => course::lower_share(stage, breach),
@@ -218,7 +214,7 @@ pub(crate) fn of_turn(inputs: GuardInputs, guard: GuardDecision, policy: &str) -
     let (reason, consequence) = rollout_notice::turn(stage, &inputs, &guard, share);
     Some(Decision {
         action: decision::Action::Reallocate.into(),
-        policy: policy.to_owned(),
+        policy: POLICY.to_owned(),
         engine: ENGINE.to_owned(),
         weights_after: at_share(&inputs, share),
         traffic_moved_basis_points: stage.basis_points.abs_diff(share),

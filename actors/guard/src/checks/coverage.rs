@@ -357,9 +357,7 @@ pub fn sample_ratio(
     }
     let factor =
         treated_events / (all - treated_events).max(0.5) / (expected / (all - expected).max(0.5));
-    let is_small = situation.policy().excuses_small_shares
-        && situation.is_rollout
-        && expected < TINY_SHARE * all;
+    let is_small = situation.is_rollout && expected < TINY_SHARE * all;
     let tolerated = if is_small && !sides.iter().any(|side| side.knows_users()) {
         MAX_ODDS_FACTOR_OF_TINY_SHARE
     } else {

@@ -3,8 +3,6 @@
 use featureops_proto::v1::GuardInputs;
 use featureops_proto::v1::guard_rule::Source;
 
-pub use crate::retired::first_policy::comparisons;
-
 /// The first period from which counts of occurrences are comparable, because the variants' shares are known.
 ///
 /// `shares_unknown`: the shares grow by themselves, or differ between users.

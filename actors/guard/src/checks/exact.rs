@@ -8,9 +8,9 @@
 pub type Counts = [f64; 4];
 
 /// The alternatives, as multiples of the tolerated odds ratio.
-pub const EFFECTS: [f64; 4] = [2.0, 6.0, 20.0, 300.0];
+const EFFECTS: [f64; 4] = [2.0, 6.0, 20.0, 300.0];
 /// Alternatives that also find a rate of 3% against a limit of 2%.
-pub const SMALLER_EFFECTS: [f64; 4] = [1.5, 3.0, 12.0, 200.0];
+const SMALLER_EFFECTS: [f64; 4] = [1.5, 3.0, 12.0, 200.0];
 /// Periods are joined until control has this many events, because a tiny table holds little evidence.
 const BLOCK_EVENTS: f64 = 20.0;
 /// Larger tables are scaled down. The test for means takes over there.
@@ -139,12 +139,7 @@ pub fn sequential(
 }
 
 /// Like [`sequential`], against an absolute limit on the failure rate, by the binomial likelihood ratio. Control's counts are not read.
-pub fn against_limit(
-    periods: &[Counts],
-    limit: f64,
-    dispersion: f64,
-    effects: [f64; 4],
-) -> Option<(f64, usize)> {
+pub fn against_limit(periods: &[Counts], limit: f64, dispersion: f64) -> Option<(f64, usize)> {
     let odds = limit / (1.0 - limit).max(1e-9);
     let mut since = [0.0; 4];
     over_starts(periods.iter().enumerate().rev().map(|(at, counts)| {
@@ -155,7 +150,7 @@ pub fn against_limit(
         };
         (
             at,
-            log_mean_exp(&effects.map(|effect| ratio(effect) / dispersion)),
+            log_mean_exp(&SMALLER_EFFECTS.map(|effect| ratio(effect) / dispersion)),
         )
     }))
 }
@@ -280,7 +275,7 @@ mod tests {
                 ways * 0.1_f64.powi(failures as i32) * 0.9_f64.powi(4 - failures as i32);
             probability
                 * libm::exp(
-                    against_limit(&[[0.0, 0.0, 4.0, failures as f64]], 0.1, 1.0, EFFECTS)
+                    against_limit(&[[0.0, 0.0, 4.0, failures as f64]], 0.1, 1.0)
                         .unwrap()
                         .0,
                 )

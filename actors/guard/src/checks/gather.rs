@@ -23,8 +23,7 @@ impl<'a> Gathering<'a> {
         since_ms: i64,
         stored: impl FnOnce() -> Option<GateSums>,
     ) -> Self {
-        let is_gated =
-            next.is_some() && !situation.randomized.is_empty() && situation.policy().has_gate;
+        let is_gated = next.is_some() && !situation.randomized.is_empty();
         Self {
             situation,
             next,

@@ -33,7 +33,7 @@ pub fn reading(counts: &HarmedUsers) -> Option<GuardReading> {
         relative: limit(rule),
         absolute: rule.minimum_change,
     };
-    // Counts are stored only if they pass the test of their time, so the lowest threshold also replays earlier policies.
+    // Counts are stored only after they have passed one of the two tests, so the lower threshold is enough here.
     Some(GuardReading {
         log_evidence: harmed::evidence_of_failures(&control, &variant, counts.share, tolerance)?,
         rule: Some(rule.clone()),

@@ -10,15 +10,11 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{timestamp, unix_ms};
 
-use crate::checks::harm::{GROSS_MARGIN, has_lasted, is_gross, may_be_cold_start};
-pub use crate::checks::harm::{Harm, Verdict};
+use crate::checks::harm::{GROSS_MARGIN, Harm, Verdict, has_lasted, is_gross, may_be_cold_start};
 use crate::checks::{exact, query, slope};
 use crate::data::compare::{excess, failure_rate, tested_as, tolerance};
 use crate::data::periods::{BLIP_PERIODS, HORIZON};
-pub use crate::data::readings::reading;
-use crate::data::readings::{expected_by_period, moments, with_all_traffic};
-use crate::retired::forecast;
-use crate::versions::Policy;
+use crate::data::readings::{expected_by_period, moments, reading, with_all_traffic};
 
 /// The accepted rate of false alarms per hour, for each of the two actions: a rollback, and a step down in traffic.
 const ALPHAS: [(GuardAction, f64); 2] =
@@ -120,9 +116,7 @@ fn control_fails_too(inputs: &GuardInputs, rule: &GuardRule) -> bool {
         })
     };
 
-    Policy::of(inputs).checks_control_for_outages
-        && rule.bound.is_none()
-        && related.filter_map(counts).any(is_failing)
+    rule.bound.is_none() && related.filter_map(counts).any(is_failing)
 }
 
 /// Tests whether the variant is much worse than control in too many periods (a sequential sign test). A harmless
@@ -261,9 +255,7 @@ fn harm_since(
     if !counts || excess(rule, series.margin, reading.value, reading.expected) <= 0.0 {
         return None;
     }
-    let has_control = Policy::of(inputs).weights_control_by_period
-        && rule.bound.is_none()
-        && crate::quantile_of(rule).is_none();
+    let has_control = rule.bound.is_none() && crate::quantile_of(rule).is_none();
     let expected = || expected_by_period(series, onset, reading.expected);
     if has_control && !is_total && excess(rule, series.margin, reading.value, expected()) <= 0.0 {
         return None;
@@ -288,10 +280,7 @@ fn harm_since(
     let is_outcome = rule.source() == featureops_proto::v1::guard_rule::Source::Outcomes;
     let periods = series.periods.iter().map(|period| period.period);
     let periods: Vec<i64> = periods.filter(|period| *period >= onset).collect();
-    let can_be_cold = Policy::of(inputs).waits_out_cold_starts
-        && inputs.stage.is_some()
-        && !is_rate
-        && !rule.higher_is_better();
+    let can_be_cold = inputs.stage.is_some() && !is_rate && !rule.higher_is_better();
     let grown = inputs.grown_ms / inputs.period_ms.max(1);
     let is_cold = can_be_cold && may_be_cold_start(&periods, &harm, grown, is_outcome);
     let looks_lasting = is_total || has_lasted(&harm, failed, gross, is_outcome);
@@ -357,12 +346,7 @@ fn strongest(
 ) -> Option<Harm> {
     let rule = series.rule.as_ref()?;
     if !rule.query.is_empty() {
-        return plain_harm(
-            inputs,
-            series,
-            query::onset(series, &Policy::of(inputs), inputs.period_ms)?,
-            "",
-        );
+        return plain_harm(inputs, series, query::onset(series, inputs.period_ms)?, "");
     }
 
     let period_at = |(log_e, at): (f64, usize)| Some((log_e, series.periods.get(at)?.period));
@@ -378,10 +362,7 @@ fn strongest(
     if reaches(MIN_USER_Z) != Some(false) {
         tests.push(of_means);
     }
-    if reaches(CERTAIN_USER_Z) == Some(true)
-        && !(Policy::of(inputs).weights_control_by_period
-            && is_confounded(series, series.user_z_from))
-    {
+    if reaches(CERTAIN_USER_Z) == Some(true) && !is_confounded(series, series.user_z_from) {
         tests.push((CERTAIN, series.user_z_from));
     }
 
@@ -417,17 +398,12 @@ fn strongest(
         let tolerated =
             |failed: f64| failed + tolerance(rule, series.margin, failure_rate(rule, failed));
         let exact = match rule.bound {
-            Some(bound) if Policy::of(inputs).tests_limits_exactly => exact::against_limit(
+            Some(bound) => exact::against_limit(
                 &counts,
                 failure_rate(rule, bound),
                 series.dispersion.max(1.0),
-                if Policy::of(inputs).seeks_small_breaches {
-                    exact::SMALLER_EFFECTS
-                } else {
-                    exact::EFFECTS
-                },
             ),
-            _ => exact::sequential(&counts, tolerated, series.dispersion.max(1.0)),
+            None => exact::sequential(&counts, tolerated, series.dispersion.max(1.0)),
         };
 
         tests.extend(
@@ -475,17 +451,16 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
     let comparisons =
         (inputs.comparisons.max(1) as usize * inputs.arms.len().saturating_sub(1).max(1)) as f64;
 
-    // Single routes get no forecast.
-    let forecasts = comparisons
+    // Half of the error rate goes to the series over all requests, so that many routes do not slow them.
+    let over_all_requests = comparisons
         * f64::from(inputs.comparisons.saturating_sub(inputs.routes).max(1))
         / f64::from(inputs.comparisons.max(1));
-    let policy = Policy::of(inputs);
     let charged = |rule: Option<&GuardRule>| match rule {
-        Some(rule) if policy.splits_error_rate && inputs.routes > 0 => {
+        Some(rule) if inputs.routes > 0 => {
             2.0 * if rule.route.is_empty() {
-                forecasts
+                over_all_requests
             } else {
-                comparisons - forecasts
+                comparisons - over_all_requests
             }
         }
         _ => comparisons,
@@ -538,11 +513,7 @@ pub fn judge(inputs: &GuardInputs, variant: &str) -> Verdict {
             continue;
         }
 
-        if policy.predicts_from_slope {
-            slope::add_to(&mut verdict, inputs, series);
-        } else {
-            forecast::add_to(&mut verdict, inputs, series, forecasts);
-        }
+        slope::add_to(&mut verdict, inputs, series);
     }
 
     let weighted = |harm: &Harm| {

@@ -8,7 +8,6 @@ use crate::checks::situation::Situation;
 use crate::data::compare::excess;
 use crate::data::observed::{Evidence, NO_CONTROL, Observed};
 use crate::data::periods::{GRACE_PERIODS, HORIZON};
-use crate::versions::Policy;
 use crate::{ALL_TRAFFIC, Series};
 
 const FLAG: &str = "{{flag}}";
@@ -59,7 +58,7 @@ fn range_seconds(query: &str) -> i64 {
 /// The period from which the values have crossed the limit, if enough of them have: in a row, or twice as many in all.
 ///
 /// A short blip stays in a query's range for several values. While harm lasts, they also keep rising.
-pub(crate) fn onset(series: &GuardSeries, policy: &Policy, period_ms: i64) -> Option<i64> {
+pub(crate) fn onset(series: &GuardSeries, period_ms: i64) -> Option<i64> {
     let rule = series.rule.as_ref()?;
     let is_crossed = |row: &&GuardPeriod| row.harm > 1.0;
     let in_a_row: Vec<&GuardPeriod> = series.periods.iter().rev().take_while(is_crossed).collect();
@@ -67,11 +66,7 @@ pub(crate) fn onset(series: &GuardSeries, policy: &Policy, period_ms: i64) -> Op
         in_a_row.is_sorted_by(|later, earlier| later.harm >= RISING_FACTOR * earlier.harm);
     let range_periods = (range_seconds(&rule.query).saturating_mul(1_000) / period_ms.max(1))
         .clamp(1, HORIZON) as usize;
-    let echoes = if policy.waits_out_query_windows {
-        range_periods - 1
-    } else {
-        0
-    };
+    let echoes = range_periods - 1;
 
     let needed = (rule.minimum_events as usize).max(IN_A_ROW);
     let first = in_a_row.last()?;
@@ -79,8 +74,7 @@ pub(crate) fn onset(series: &GuardSeries, policy: &Policy, period_ms: i64) -> Op
         return Some(first.period);
     }
     let all: Vec<&GuardPeriod> = series.periods.iter().filter(is_crossed).collect();
-    let is_repeated =
-        policy.remembers_query_breaches && all.len() / 2 >= needed.saturating_add(echoes);
+    let is_repeated = all.len() / 2 >= needed.saturating_add(echoes);
     if !is_repeated {
         return None;
     }
@@ -207,13 +201,8 @@ pub(crate) fn assemble(observed: &Observed, situation: &Situation) -> Evidence {
             .any(|series| is_unsettled(series, situation))
     {
         found.coverage.set_problem(Problem::WarmingUp);
-        let which = if situation.policy().remembers_query_breaches {
-            "a recent value"
-        } else {
-            "its last value"
-        };
-
-        found.coverage.detail = format!("{which} is beyond the limit, or does not count yet");
+        "a recent value is beyond the limit, or does not count yet"
+            .clone_into(&mut found.coverage.detail);
     }
 
     found
@@ -222,10 +211,6 @@ pub(crate) fn assemble(observed: &Observed, situation: &Situation) -> Evidence {
 /// Nothing grows between the first value beyond the limit and an action. A stage also ends only after
 /// 15 periods within the limit, and a watch only if its whole window was.
 fn is_unsettled(series: &GuardSeries, situation: &Situation) -> bool {
-    if !situation.policy().remembers_query_breaches {
-        return series.periods.last().is_some_and(|row| row.harm > 1.0)
-            && onset(series, situation.policy(), situation.period_ms).is_none();
-    }
     let first = if situation.is_watched() {
         situation.grown
     } else {
@@ -261,7 +246,7 @@ mod tests {
                 ..GuardSeries::default()
             };
 
-            onset(&series, &Policy::LIVE, 60_000).is_some()
+            onset(&series, 60_000).is_some()
         };
 
         let ranged = r#"rate(errors{code=~"5[0-9]+"}[4m])"#;

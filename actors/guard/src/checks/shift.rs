@@ -14,7 +14,6 @@ use crate::data::measure::{limit, z_score};
 use crate::data::observed::NO_CONTROL;
 use crate::data::periods::{HORIZON, PAST_PERIODS};
 use crate::data::traffic::Side;
-use crate::versions::Policy;
 use crate::{Cell, quantile_of};
 
 pub const MIN_PAST_PERIODS: usize = 3;
@@ -327,8 +326,7 @@ pub fn find(inputs: &GuardInputs, totals: &GuardTotals) -> Option<Harm> {
                 reading.expected,
             );
 
-        return (is_outage && Policy::of(inputs).proposes_on_late_shifts)
-            .then(|| Harm::rollback(reading, NO_CONTROL, totals.untrusted));
+        return is_outage.then(|| Harm::rollback(reading, NO_CONTROL, totals.untrusted));
     }
 
     let found_caveat = caveat(inputs, totals, &reading, onset_ms);

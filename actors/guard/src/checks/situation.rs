@@ -6,7 +6,6 @@ use std::ops::{Range, RangeInclusive};
 use featureops_proto::v1::{GuardArm, RolloutCourse};
 
 use crate::data::periods::{BLIP_PERIODS, GRACE_PERIODS, HORIZON};
-use crate::versions::Policy;
 
 /// What a flag serves, and which periods count.
 #[derive(Debug, Clone, Default)]
@@ -33,7 +32,6 @@ pub struct Situation {
     /// The arms' shares by period, while they change.
     pub shares: BTreeMap<i64, Vec<u32>>,
     /// The share that a rollout's own rule gave its variant, by period. Unlike `shares`, it can be 100%.
-    #[doc(hidden)]
     pub staged: BTreeMap<i64, u32>,
     /// All randomized users have the same shares, so events should too.
     pub checks_ratio: bool,
@@ -43,18 +41,11 @@ pub struct Situation {
     pub was_blind: bool,
     /// The period in which a ramp or a rollout last grew.
     pub grown: i64,
-    /// The evidence is for `guard/2`, which nodes below feature level 6 can read.
-    pub is_legacy: bool,
     /// The flag has a rollout. The users of its other rules are no control for that.
     pub is_rollout: bool,
-    /// The policy that the evidence is for, unless `is_legacy` is set.
-    #[doc(hidden)]
-    pub chosen_policy: Policy,
     /// What the flag splits by, such as an account. Empty if it splits users.
-    #[doc(hidden)]
     pub unit_attribute: String,
     /// For how many periods the sums by route are kept at their present size. `None` if the flag has none.
-    #[doc(hidden)]
     pub route_periods: Option<usize>,
     /// The first period after a rollout's last breach.
     pub(crate) totals_from: i64,
@@ -63,16 +54,6 @@ pub struct Situation {
 }
 
 impl Situation {
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn policy(&self) -> &Policy {
-        if self.is_legacy {
-            &Policy::GUARD_2
-        } else {
-            &self.chosen_policy
-        }
-    }
-
     /// Whether a rollout's share grew just before a period, so that slowness in it may be a cold start.
     pub(crate) fn may_be_cold(&self, period: i64) -> bool {
         let share = |period: i64| {
@@ -110,7 +91,6 @@ impl Situation {
     }
 
     /// Leaves out the periods that a rollout's course has ended. Call it once the window is set.
-    #[doc(hidden)]
     pub fn follow(&mut self, course: &RolloutCourse) {
         let [totals, control] =
             [course.totals_ms, course.control_ms].map(|time_ms| time_ms / self.period_ms.max(1));

@@ -268,7 +268,7 @@ mod tests {
     use featureops_proto::v1::{GuardRule, RoutePeriod};
 
     use super::*;
-    use crate::wording::finding;
+    use crate::report::plain_readings::finding;
 
     /// The reason that the guard gives after ten minutes of a slowdown within routes. The limit is 20%.
     fn reason_for(slowdown_per_minute: f64) -> String {

@@ -16,15 +16,13 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GuardEvidence, GuardRule, GuardSeries, GuardTotals};
 
 use crate::checks::coverage::{Deficit, Detail, Gap};
-pub use crate::checks::situation::Situation;
+use crate::checks::situation::Situation;
 use crate::checks::{coverage, shift};
 use crate::data::compare::{at_limit, compare, excess, sign};
 use crate::data::heavy;
 use crate::data::measure::limit;
-use crate::data::observed::NO_CONTROL;
-pub use crate::data::observed::{Evidence, Observed};
-pub use crate::data::periods::PAST_PERIODS;
-use crate::data::periods::{GRACE_PERIODS, HORIZON};
+use crate::data::observed::{NO_CONTROL, Observed};
+use crate::data::periods::{GRACE_PERIODS, HORIZON, PAST_PERIODS};
 use crate::data::traffic::Side;
 use crate::{ALL_TRAFFIC, Cell, Series, Traffic, quantile_of};
 
@@ -183,14 +181,12 @@ impl Assembler<'_> {
         let mut series = compare(self.rule, sides, first, margin, is_rate)?;
         if self.is_count {
             self.count_occurrences(&mut series, variant);
-            series.is_count = self.situation.policy().checks_kinds_of_rates;
-        } else if self.situation.policy().checks_large_users {
+            series.is_count = true;
+        } else {
             heavy::add_whole(&mut series, self.rule, sides, first);
         }
 
-        if self.situation.policy().predicts_from_slope {
-            series.steady_from = self.situation.steady_since(variant);
-        }
+        series.steady_from = self.situation.steady_since(variant);
 
         let reference = if peers == [self.situation.control()] {
             String::new()
@@ -206,35 +202,22 @@ impl Assembler<'_> {
         })
     }
 
-    /// The first period in which a large user's slowness counts. `None` if the policy does not check it.
+    /// The first period in which a large user's slowness counts.
     ///
     /// A user whom a traffic increase has just moved into the variant has sent it only the requests of its cold start.
-    fn slow_users_from(&self) -> Option<i64> {
-        let policy = self.situation.policy();
-        if !policy.checks_slow_large_users {
-            return None;
-        }
-        if !policy.waits_out_cold_starts {
-            return Some(self.first);
-        }
-
+    fn slow_users_from(&self) -> i64 {
         let last = self.situation.last;
         let mut periods = self.first.max(last - HORIZON)..=last;
         let last_cold = periods.rfind(|period| self.situation.may_be_cold(*period));
-        Some(last_cold.map_or(self.first, |period| period + 1))
+        last_cold.map_or(self.first, |period| period + 1)
     }
 
     fn check_heavy_users(&self, series: &mut GuardSeries, sides: [&Side; 2]) {
-        let is_checked = !self.is_count && self.situation.policy().checks_large_users;
-        if let Some(group) = is_checked
-            .then(|| heavy::check(series, self.rule, sides, self.first, self.slow_users_from()))
-            .flatten()
+        if !self.is_count
+            && let Some(group) =
+                heavy::check(series, self.rule, sides, self.first, self.slow_users_from())
+            && !heavy::is_harm_general(series, self.rule, sides, self.first)
         {
-            if self.situation.policy().compares_other_users
-                && heavy::is_harm_general(series, self.rule, sides, self.first)
-            {
-                return;
-            }
             self.dominant.set(Some((series.variant.clone(), group)));
         }
     }
@@ -242,12 +225,10 @@ impl Assembler<'_> {
     /// Marks a lack of data that the variant's small share explains.
     fn or_thin(&self, gap: Option<Gap>, variant: &str, sides: [&Side; 2]) -> Option<Gap> {
         let is_thin = || {
-            self.situation.policy().has_gate
-                && self
-                    .situation
-                    .randomized
-                    .iter()
-                    .any(|randomized_variant| randomized_variant == variant)
+            self.situation
+                .randomized
+                .iter()
+                .any(|randomized_variant| randomized_variant == variant)
                 && coverage::is_thin(self.rule, sides, variant, self.situation)
         };
 
@@ -384,9 +365,8 @@ impl Assembler<'_> {
             Some(deficit) if !is_weighted => deficit,
             _ => {
                 // A small share may simply lack the large users, and a rollout's next stage tells.
-                let is_small = situation.policy().excuses_small_shares
-                    && situation.is_rollout
-                    && situation.share(variant, i64::MAX) <= SMALL_SHARE;
+                let is_small =
+                    situation.is_rollout && situation.share(variant, i64::MAX) <= SMALL_SHARE;
                 let is_excused = is_weighted && is_small;
                 return if is_excused { None } else { recent };
             }
@@ -424,21 +404,14 @@ impl Assembler<'_> {
         let present = |peers: &[&str], sides: [&Side; 2], share: f64| {
             let [reference, treated] = sides;
             let peers = format!("variant '{}'", peers.join("' or '"));
-            let variant_gap = coverage::presence(self.rule, &name, treated, situation);
-            let is_starting = || {
-                !situation.policy().has_gate
-                    && coverage::is_starting(self.rule, sides, share, situation)
-            };
             let are_peers_starting =
                 || coverage::is_starting(self.rule, [treated, reference], 1.0 - share, situation);
-
-            let gap = match variant_gap {
-                Some(gap) if !is_starting() => Some(gap),
-                _ => match coverage::presence(self.rule, &peers, reference, situation) {
-                    Some(gap) if !are_peers_starting() => Some(gap),
-                    _ => None,
-                },
+            let peers_gap = || {
+                let gap = coverage::presence(self.rule, &peers, reference, situation)?;
+                (!are_peers_starting()).then_some(gap)
             };
+
+            let gap = coverage::presence(self.rule, &name, treated, situation).or_else(peers_gap);
             self.or_thin(gap, variant, sides)
         };
 
@@ -511,8 +484,7 @@ impl Assembler<'_> {
         let mut series = self.tagged(variant, &peers, sides);
 
         // These users had the variant before the rollout. If the variant is at fault, the rollout's own split shows it.
-        let is_outside_rollout =
-            is_split && situation.is_rollout && situation.policy().compares_only_within_rollout;
+        let is_outside_rollout = is_split && situation.is_rollout;
         if is_outside_rollout && let Some(series) = series.as_mut() {
             "only the users of other rules show it, and not those of the rollout"
                 .clone_into(&mut series.caveat);

@@ -179,7 +179,7 @@ pub fn is_harm_general(
     !treated.heavy.is_empty() && compare() == Some(true)
 }
 
-/// Counts the variant's large users who keep failing, or who are slow since the period `slow_from`, if there is one.
+/// Counts the variant's large users who keep failing, or who are slow since the period `slow_from`.
 ///
 /// Returns the group of one who alone puts the reading beyond its limit.
 pub fn check(
@@ -187,7 +187,7 @@ pub fn check(
     rule: &GuardRule,
     [control, treated]: [&Side; 2],
     from: i64,
-    slow_from: Option<i64>,
+    slow_from: i64,
 ) -> Option<usize> {
     let from = from.max(series.periods.last()?.period - HORIZON);
     if treated.heavy.is_empty() {
@@ -215,7 +215,7 @@ pub fn check(
     });
 
     let compares_means = !is_rate && quantile_of(rule).is_none() && rule.bound.is_none();
-    if compares_means && let Some(slow_from) = slow_from {
+    if compares_means {
         failing_groups = slow(rule, control, treated, from.max(slow_from), expected);
     }
     if failing_groups.len() > others.len() {

@@ -14,9 +14,9 @@ pub(crate) fn moments(numbers: &[f64]) -> Moments {
     }
 }
 
-/// The values alone, as `guard/1` records them.
+/// A series' values from a period on.
 #[must_use]
-pub fn values(series: &GuardSeries, from: i64) -> Option<GuardReading> {
+pub fn reading(series: &GuardSeries, from: i64) -> Option<GuardReading> {
     let first = series.periods.iter().find(|period| period.period >= from)?;
     Some(GuardReading {
         rule: series.rule.clone(),
@@ -24,19 +24,10 @@ pub fn values(series: &GuardSeries, from: i64) -> Option<GuardReading> {
         value: first.treated_since,
         expected: first.control_since,
         events: first.events_since,
-        ..GuardReading::default()
-    })
-}
-
-/// A series' values from a period on.
-#[must_use]
-pub fn reading(series: &GuardSeries, from: i64) -> Option<GuardReading> {
-    let reading = values(series, from)?;
-    Some(GuardReading {
         evidence: series.evidence,
         reference: series.reference.clone(),
         is_count: series.is_count,
-        ..reading
+        ..GuardReading::default()
     })
 }
 

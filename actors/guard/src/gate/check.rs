@@ -11,7 +11,6 @@ use crate::checks::exact::{excess_of_share, log_evidence, rate_bound};
 use crate::data::compare::{failure_rate, sign, tolerance};
 use crate::data::measure::{MIN_GROUPS, limit};
 use crate::data::traffic::{Histogram, share_beyond};
-use crate::versions::{Policy, Special};
 use crate::{Cell, quantile_of};
 
 /// 99%, one-sided.
@@ -273,8 +272,7 @@ pub fn vanished<'p>(
 
 /// What all checks of one variant share.
 #[derive(Clone, Copy)]
-pub struct Terms<'a> {
-    pub policy: &'a Policy,
+pub struct Terms {
     /// How many have been summed.
     pub periods: f64,
     /// The variant's share now, from 0 to 1.
@@ -285,7 +283,7 @@ pub struct Terms<'a> {
     pub failures_together: f64,
 }
 
-impl Terms<'_> {
+impl Terms {
     /// The standard errors that chance reaches in some check about as often as it reaches `z` in a single one.
     fn among_checks(&self, z: f64) -> f64 {
         (z * z + 2.0 * libm::log(self.checks.max(1) as f64)).sqrt()
@@ -296,13 +294,8 @@ impl Terms<'_> {
 ///
 /// `all_control` is control over all routes. The result is `None` if the gate does not wait for this pair,
 /// as for a route with too few requests.
-pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Option<GateCheck> {
-    let Terms {
-        policy,
-        periods,
-        share,
-        ..
-    } = terms;
+pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms) -> Option<GateCheck> {
+    let Terms { periods, share, .. } = terms;
 
     let rule = pair.rule.as_ref()?;
     let sides = [pair.control.as_ref()?, pair.treated.as_ref()?];
@@ -360,29 +353,27 @@ pub fn check(pair: &Pair, all_control: Option<&Side>, terms: Terms<'_>) -> Optio
     let has_few_accounts = terms.splits_accounts
         && treated.knows_users()
         && treated.cell.groups().min(control.cell.groups()) < MIN_GROUPS;
-    check.harmful = policy.gate_shows_harm
-        && harm.gross_part > 1.0
+    check.harmful = harm.gross_part > 1.0
         && comparison.is_widespread(harm)
         && !has_few_accounts
         && comparison.is_shown(&test, harm);
 
     let is_raised = comparison.is_raised(&test, harm);
     let is_doubtful = is_raised
-        || (policy.gate_shows_harm
-            && treated.cell.events >= MIN_DOUBTFUL_EVENTS * together
+        || (treated.cell.events >= MIN_DOUBTFUL_EVENTS * together
             && harm.gross_part >= DOUBTFUL_PART_OF_GROSS);
 
     let z_beyond_limit = comparison.z_beyond_limit(&test, harm);
 
     let is_raised = is_raised || z_beyond_limit > terms.among_checks(DOUBTFUL_Z);
-    check.doubtful = policy.limits_wait_for_evidence && (is_raised || is_doubtful || is_proven);
+    check.doubtful = is_raised || is_doubtful || is_proven;
     check.probable_harm = !has_few_accounts && z_beyond_limit > terms.among_checks(PROBABLE_Z);
     let is_rare = requests
         < (MIN_ROUTE_REQUESTS_PER_PERIOD * periods).max(periods - ROUTE_RATE_Z * periods.sqrt());
 
     // A guardrail that only holds does not make every route prove itself.
     if is_route
-        && (is_rare || (policy.gate_shows_harm && rule.hold_only))
+        && (is_rare || rule.hold_only)
         && !(is_proven || is_doubtful || is_raised || check.harmful)
     {
         return None;
@@ -451,7 +442,7 @@ impl Harm {
 #[derive(Clone, Copy)]
 struct Comparison<'a> {
     rule: &'a GuardRule,
-    terms: Terms<'a>,
+    terms: Terms,
     is_rate: bool,
     control: &'a Summary,
     treated: &'a Summary,
@@ -534,9 +525,7 @@ impl Comparison<'_> {
             control.mean
         };
 
-        let variance = |side: &Summary| match terms.policy.gate_shows_harm
-            && side.cell.squares <= 0.0
-            && side.events >= MANY_EVENTS
+        let variance = |side: &Summary| match side.cell.squares <= 0.0 && side.events >= MANY_EVENTS
         {
             true => side
                 .variance
@@ -675,23 +664,18 @@ impl Comparison<'_> {
 
     /// Whether the value is high beyond chance. Serious harm that comes in bursts shows only in this way.
     fn is_raised(&self, test: &Test, harm: Harm) -> bool {
-        let policy = self.terms.policy;
         let z = if self.rule.route.is_empty() {
             RAISED_Z
         } else {
             ROUTE_RAISED_Z
         };
-        policy.gate_shows_harm
-            && policy.has(Special::RaisedValues)
-            && self.is_high(test, harm)
-            && harm.size > self.margin_across_users() * z / Z
+        self.is_high(test, harm) && harm.size > self.margin_across_users() * z / Z
     }
 
     /// By how many standard errors the variant is worse. It is 0 for a tolerated harm, and where the events cannot tell.
     fn z_beyond_limit(&self, test: &Test, harm: Harm) -> f64 {
         let Self {
             rule,
-            terms,
             control,
             treated,
             ..
@@ -701,7 +685,7 @@ impl Comparison<'_> {
         // Without user ids, a few slow accounts would look like a slower variant.
         let knows_many_users = treated.cell.groups().min(control.cell.groups()) >= MIN_GROUPS;
         match *test {
-            _ if !terms.policy.limits_wait_for_evidence || harm.size <= harm.tolerated => 0.0,
+            _ if harm.size <= harm.tolerated => 0.0,
             Test::Share { value, usual, .. }
                 if quantile_of(rule).is_some() && harm.gross_part > 1.0 =>
             {

@@ -20,7 +20,6 @@ use crate::data::compare::{failure_rate, sign};
 use crate::data::observed::Observed;
 use crate::data::periods::{GRACE_PERIODS, PAST_PERIODS};
 use crate::report::plain_readings;
-use crate::versions::Policy;
 
 /// The share up to which a variant may grow unjudged.
 const UNJUDGED_BASIS_POINTS: u32 = 2_500;
@@ -139,7 +138,6 @@ impl Gate {
             let share = f64::from(situation.share(variant, i64::MAX)) / 1e4;
             for rule in rules {
                 let terms = Terms {
-                    policy: situation.policy(),
                     periods: self.all.periods.into(),
                     share,
                     checks: pairs.len(),
@@ -212,18 +210,14 @@ fn guardrail_of(pair: &Pair) -> Option<GuardRule> {
 /// Checks one variant under one guardrail. `pairs` has the sums over all requests, and those of each route.
 ///
 /// A route that cannot be compared may still get a check, if its requests have vanished under the variant.
-fn check_guardrail(rule: &GuardRule, pairs: &[&Pair], terms: Terms<'_>) -> Vec<GateCheck> {
+fn check_guardrail(rule: &GuardRule, pairs: &[&Pair], terms: Terms) -> Vec<GateCheck> {
     let all_requests = pairs.iter().find(|pair| pair.rule.as_ref() == Some(rule));
     let all_of_control = all_requests.and_then(|pair| pair.control.as_ref());
     pairs
         .iter()
         .filter_map(|pair| {
-            check::check(pair, all_of_control, terms).or_else(|| {
-                if !terms.policy.gate_shows_harm {
-                    return None;
-                }
-                check::vanished(pair, all_requests?, pairs.iter().copied())
-            })
+            check::check(pair, all_of_control, terms)
+                .or_else(|| check::vanished(pair, all_requests?, pairs.iter().copied()))
         })
         .collect()
 }
@@ -316,12 +310,9 @@ pub fn require_variants(all: &mut [GuardCoverage], situation: &Situation) {
     }
 }
 
-/// For how many periods a rollout has had its share, if its wait for evidence is limited.
+/// For how many periods a rollout has had its share. `None` for other growth, whose wait for evidence has no limit.
 fn waited_periods(inputs: &GuardInputs) -> Option<i64> {
     let course = inputs.stage.as_ref()?.course.as_ref()?;
-    if !Policy::of(inputs).limits_wait_for_evidence {
-        return None;
-    }
     Some((inputs.log_time_ms - course.reached_ms) / inputs.period_ms.max(1))
 }
 
@@ -369,7 +360,6 @@ fn problem(inputs: &GuardInputs, check: &GateCheck) -> Problem {
         None if check.few_users && waited.is_none_or(|waited| waited >= USER_WAIT_PERIODS) => {
             Problem::Undecided
         }
-        None if looks_gross(check) && !Policy::of(inputs).gate_shows_harm => Problem::Undecided,
         _ => Problem::Unproven,
     }
 }

@@ -78,10 +78,6 @@ fn is_declared_rate(rule: &GuardRule) -> bool {
     rule.statistic == "rate" || rule.metric.ends_with(".error")
 }
 
-fn skips_cold_starts(rule: &GuardRule, situation: &Situation) -> bool {
-    situation.policy().limits_wait_for_evidence && !is_declared_rate(rule)
-}
-
 /// Whether [`add`] leaves out some of a guardrail's events since a period, as a possible cold start.
 pub fn has_cold_events(observed: &Observed, situation: &Situation, first: i64) -> bool {
     let Observed { rule, split, .. } = observed;
@@ -91,7 +87,7 @@ pub fn has_cold_events(observed: &Observed, situation: &Situation, first: i64) -
             .range(first..)
             .any(|(period, _)| situation.may_be_cold(*period))
     };
-    skips_cold_starts(rule, situation)
+    !is_declared_rate(rule)
         && rule.query.is_empty()
         && !split.measured.is_count()
         && situation.judged().any(is_cold)
@@ -119,7 +115,7 @@ pub fn add(
         return;
     }
 
-    let skips_cold_starts = skips_cold_starts(rule, situation);
+    let skips_cold_starts = !is_declared_rate(rule);
     for variant in situation.judged().filter(|name| {
         situation
             .randomized

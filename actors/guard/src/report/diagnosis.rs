@@ -6,13 +6,11 @@ use std::ops::RangeInclusive;
 use featureops_detection::canary::MetricRule;
 use featureops_detection::{attribution, rca};
 use featureops_proto::v1::incident::Recovery;
-use featureops_proto::v1::{
-    GuardArm, Incident, IncidentLog, IncidentMatch, IncidentSegment, IncidentSuspect,
-};
+use featureops_proto::v1::{GuardArm, Incident, IncidentMatch, IncidentSegment, IncidentSuspect};
 
 use crate::data::compare::{excess, sign};
 use crate::data::measure::{limit, tested_as, z_score};
-use crate::report::leads::{self, Measure, Occurrences, Segmented, Sums};
+use crate::report::leads::{self, Measure, Segmented, Sums};
 use crate::{ALL_TRAFFIC, Measured};
 
 const MAX_LISTED: usize = 5;
@@ -134,23 +132,6 @@ pub fn segments(affected: &SegmentTotals, reference: &SegmentTotals) -> Vec<Inci
         is_count: false,
     };
     leads::segments(&affected, &reference, measure)
-}
-
-/// The log templates that grew. Counts and exposures are given as `[reference, affected]`.
-#[must_use]
-pub fn grown_logs(
-    counts: BTreeMap<String, [f64; 2]>,
-    [reference, affected]: [f64; 2],
-) -> Vec<IncidentLog> {
-    let [mut reference, mut affected] = [reference, affected].map(|requests| Occurrences {
-        requests,
-        ..Occurrences::default()
-    });
-    for (template, [before, during]) in counts {
-        reference.counts.insert(template.clone(), before);
-        affected.counts.insert(template, during);
-    }
-    leads::grown(&affected, &reference)
 }
 
 /// The metrics that are worse over all traffic than before the incident, the most likely origin first.

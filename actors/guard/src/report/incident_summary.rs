@@ -191,7 +191,6 @@ fn opening(incident: &Incident) -> Vec<String> {
 }
 
 /// What happened, without the details of the summary.
-#[doc(hidden)]
 #[must_use]
 pub fn headline(incident: &Incident) -> String {
     let is_about_a_result = incident.findings.is_empty() && incident.actions.is_empty();
@@ -203,7 +202,6 @@ pub fn headline(incident: &Incident) -> String {
 }
 
 /// What was done about the harm, and whether that helped. The sentences have no full stop.
-#[doc(hidden)]
 #[must_use]
 pub fn response(incident: &Incident) -> Vec<String> {
     let is_proposed = incident
@@ -268,7 +266,6 @@ pub fn describe(incident: &mut Incident) {
 }
 
 /// Where in the console a step is taken.
-#[doc(hidden)]
 #[derive(Debug)]
 pub enum Place {
     Flag,
@@ -276,7 +273,6 @@ pub enum Place {
     Elsewhere,
 }
 
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Step {
     pub text: String,
@@ -286,11 +282,9 @@ pub struct Step {
 }
 
 /// The kind of the related event of an incident about a shipped variant.
-#[doc(hidden)]
 pub const SHIPPED: &str = "shipped";
 
 /// What to do about an open incident.
-#[doc(hidden)]
 #[must_use]
 pub fn next_steps(incident: &Incident) -> Vec<Step> {
     let flag = &incident.flag;

@@ -1,13 +1,9 @@
 //! Reasons and problems, rendered from numbers.
 
-#[doc(hidden)]
-pub use crate::report::incident_summary::{Place, SHIPPED, Step, next_steps, response};
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{GuardAction, GuardCoverage, GuardEvidence, GuardReading, GuardRule};
 
-pub use crate::report::incident_summary::{describe, headline, segment};
-pub use crate::report::names::{digits, limit, rule};
-use crate::versions::Policy;
+use crate::report::names::{digits, rule};
 
 #[must_use]
 pub const fn evidence(evidence: GuardEvidence) -> &'static str {
@@ -17,32 +13,6 @@ pub const fn evidence(evidence: GuardEvidence) -> &'static str {
         GuardEvidence::Tagged => "tagged variants",
         GuardEvidence::Totals => "before and after",
         GuardEvidence::Limit => "absolute limit",
-    }
-}
-
-/// [`problem`] in the words of the policy that records it.
-pub(crate) fn recorded_problem(
-    inputs: &featureops_proto::v1::GuardInputs,
-    coverage: &GuardCoverage,
-) -> String {
-    let is_per_user = coverage.rule.iter().any(|rule| rule.per_user);
-    let is_unproven = match coverage.problem() {
-        Problem::Unproven => !is_per_user,
-        problem => problem == Problem::Undecided,
-    };
-
-    if is_unproven && !Policy::of(inputs).says_serious_harm {
-        let name = coverage
-            .rule
-            .as_ref()
-            .map(crate::report::plain_readings::name)
-            .unwrap_or_default();
-        format!(
-            "gross harm to the {name} is not excluded: {}",
-            coverage.detail
-        )
-    } else {
-        problem(coverage)
     }
 }
 

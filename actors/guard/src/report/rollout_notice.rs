@@ -1,5 +1,6 @@
 //! The reasons for a rollout's stages and turns, and the notice of what its completion rests on.
 
+use featureops_proto::internal::number;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::totals_check::Outcome;
@@ -13,11 +14,6 @@ use crate::data::periods::{HORIZON, LASTING_DOUBT_PERIODS};
 use crate::gate::GATHERING_BASIS_POINTS;
 use crate::report::suggest::SERVER_SPANS;
 use crate::report::{plain_readings, reasons};
-use crate::versions::Policy;
-
-fn percent(basis_points: u32) -> f64 {
-    f64::from(basis_points) / 100.0
-}
 
 /// As in `a, b and c`.
 fn listed(mut items: Vec<String>) -> String {
@@ -34,7 +30,6 @@ fn names(rules: &[GuardRule]) -> Vec<String> {
 }
 
 /// Says which services have routes that are not judged one by one.
-#[doc(hidden)]
 #[must_use]
 pub fn routes_over_limit(scope: &GuardScope) -> Option<String> {
     (!scope.services_over_limit.is_empty()).then(|| {
@@ -54,7 +49,7 @@ fn lacks_traces(scope: &GuardScope) -> bool {
         && !rules.any(|rule| rule.metric.starts_with(SERVER_SPANS))
 }
 
-fn completion(scope: &GuardScope, stage: &GuardStage, policy: &Policy) -> String {
+fn completion(scope: &GuardScope, stage: &GuardStage) -> String {
     let mut text = match scope.judged.as_slice() {
         [] => {
             "its watch period has passed, but no guardrail had enough events to judge it".to_owned()
@@ -102,24 +97,14 @@ fn completion(scope: &GuardScope, stage: &GuardStage, policy: &Policy) -> String
     }
 
     if !scope.unjudged_routes.is_empty() {
-        text += ". For a day, harm to those routes proposes a rollback";
-        if policy.judges_all_routes {
-            text += ", if they read the flag";
-        }
+        text += ". For a day, harm to those routes proposes a rollback, if they read the flag";
     }
     text.extend(routes_over_limit(scope).map(|sentence| format!(". {sentence}")));
-    if policy.judges_all_routes && lacks_traces(scope) {
+    if lacks_traces(scope) {
         text += ". Single routes were not judged, because that needs guardrails on traces";
     }
     if scope.lacks_earlier_days {
-        let subject = if policy.knows_usual_traffic {
-            "The usual tail and a slow drift of all traffic were"
-        } else {
-            "A slow drift of all traffic was"
-        };
-
-        text +=
-            &format!(". {subject} not judged, because there are no earlier days to compare with");
+        text += ". The usual tail and a slow drift of all traffic were not judged, because there are no earlier days to compare with";
     }
 
     if scope.lacks_evaluations {
@@ -153,23 +138,16 @@ fn per_user(stage: &GuardStage, inputs: &GuardInputs) -> String {
 }
 
 pub(crate) fn advance(stage: &GuardStage, inputs: &GuardInputs) -> String {
-    let [from, to] = [stage.basis_points, stage.next_basis_points].map(percent);
-    let excluded = if Policy::of(inputs).says_serious_harm {
-        "the data rule out serious harm"
-    } else {
-        "the data exclude gross harm"
-    };
+    let [from, to] = [stage.basis_points, stage.next_basis_points].map(number::share);
     let reason = match (stage.next_basis_points, &inputs.scope) {
         _ if inputs.comparisons == 0 => "its time has passed",
-        (0, Some(scope)) => &completion(scope, stage, &Policy::of(inputs)),
+        (0, Some(scope)) => &completion(scope, stage),
         (0, None) => "its watch period has passed without harm",
         (_, Some(_)) if inputs.gate.is_empty() => "its time has passed, and no guardrail objects",
         _ if inputs.gate.is_empty() => "its time has passed without harm",
-        _ if inputs.gate.iter().all(|check| check.passed) => excluded,
-        _ if Policy::of(inputs).limits_wait_for_evidence
-            && stage.next_basis_points > GATHERING_BASIS_POINTS =>
-        {
-            &format!("{excluded}, except on routes with too few requests")
+        _ if inputs.gate.iter().all(|check| check.passed) => "the data rule out serious harm",
+        _ if stage.next_basis_points > GATHERING_BASIS_POINTS => {
+            "the data rule out serious harm, except on routes with too few requests"
         }
         _ => "no harm shows, and this share is too small to tell more",
     };
@@ -177,8 +155,8 @@ pub(crate) fn advance(stage: &GuardStage, inputs: &GuardInputs) -> String {
     let reason = format!("{reason}{}", per_user(stage, inputs));
 
     match stage.next_basis_points {
-        0 => format!("Complete the rollout at {from}%: {reason}"),
-        _ => format!("Advance the rollout from {from}% to {to}%: {reason}"),
+        0 => format!("Complete the rollout at {from}: {reason}"),
+        _ => format!("Advance the rollout from {from} to {to}: {reason}"),
     }
 }
 
@@ -201,12 +179,7 @@ pub fn doubt(check: &TotalsCheck) -> String {
 fn obstacle(inputs: &GuardInputs, guard: &GuardDecision) -> String {
     let of_harm = guard.findings.first().map(plain_readings::finding);
     let of_totals = || course::doubt(inputs).map(doubt);
-    let of_data = || {
-        inputs
-            .coverage
-            .first()
-            .map(|coverage| reasons::recorded_problem(inputs, coverage))
-    };
+    let of_data = || inputs.coverage.first().map(reasons::problem);
     of_harm
         .or_else(of_totals)
         .or_else(of_data)
@@ -220,10 +193,10 @@ pub(crate) fn turn(
     guard: &GuardDecision,
     share: u32,
 ) -> (String, &'static str) {
-    let [from, to] = [stage.basis_points, share].map(percent);
+    let [from, to] = [stage.basis_points, share].map(number::share);
     let step = match share < stage.basis_points {
-        true => format!("Step the rollout back from {from}% to {to}%"),
-        false => format!("Keep the rollout at {from}%"),
+        true => format!("Step the rollout back from {from} to {to}"),
+        false => format!("Keep the rollout at {from}"),
     };
 
     let finding = guard
@@ -235,12 +208,12 @@ pub(crate) fn turn(
     let course = stage.course.as_ref();
     match guard.turn() {
         GuardTurn::StepBack if guard.breach.iter().any(|breach| breach.is_outage) => (
-            format!("Pause the rollout at {from}%, because both variants got worse: {finding}"),
+            format!("Pause the rollout at {from}, because both variants got worse: {finding}"),
             "No increase came just before, so this is probably an outage. The rollout steps back if it lasts.",
         ),
         GuardTurn::Overdue if course.is_some_and(course::waits_out_outage) => (
             format!(
-                "The rollout is paused at {from}%, and both variants are still worse: {finding}"
+                "The rollout is paused at {from}, and both variants are still worse: {finding}"
             ),
             "The cause may not be the flag. The rollout goes on once the metric is normal, and steps back if it is not.",
         ),
@@ -250,7 +223,7 @@ pub(crate) fn turn(
         {
             (
                 format!(
-                    "The variant has looked harmful at {from}% for {LASTING_DOUBT_PERIODS} periods: {finding}"
+                    "The variant has looked harmful at {from} for {LASTING_DOUBT_PERIODS} periods: {finding}"
                 ),
                 "The evidence is too weak to reduce its traffic. Cancel the rollout, or advance it if the variant is healthy.",
             )
@@ -265,56 +238,56 @@ pub(crate) fn turn(
         ),
         GuardTurn::Retry => (
             format!(
-                "Try the rollout again from {from}%: no total has been beyond its limit for {HORIZON} periods"
+                "Try the rollout again from {from}: no total has been beyond its limit for {HORIZON} periods"
             ),
             "After another breach, it waits for a person.",
         ),
         GuardTurn::Return => (
             format!(
-                "Return the rollout from {from}% to {to}%, because less traffic did not help: {finding}"
+                "Return the rollout from {from} to {to}, because less traffic did not help: {finding}"
             ),
             "Control is as bad as the variant, so the cause is elsewhere. Increases stay paused until the metric is normal.",
         ),
         GuardTurn::Ask if stage.next_needs_approval => (
             format!(
-                "The rollout is ready to go from {from}% to {}%, and waits for approval",
-                percent(stage.next_basis_points)
+                "The rollout is ready to go from {from} to {}, and waits for approval",
+                number::share(stage.next_basis_points)
             ),
             "It keeps its share and its guardrails until a person advances it.",
         ),
         GuardTurn::Ask => (
             format!(
-                "The watch at {from}% has taken three times as long as planned: {}",
+                "The watch at {from} has taken three times as long as planned: {}",
                 obstacle(inputs, guard)
             ),
             "A person can complete or cancel it. It also completes by itself if the cause ends.",
         ),
         GuardTurn::Overdue if stage.course.iter().any(|course| course.has_outside_cause) => (
             format!(
-                "The rollout is paused at {from}%, for a cause that does not depend on its share: {finding}"
+                "The rollout is paused at {from}, for a cause that does not depend on its share: {finding}"
             ),
             "It goes on once the metric is normal, or when a person resumes it.",
         ),
         GuardTurn::Restart => (
             format!(
-                "Start the stage at {from}% again: {} now reports version {}",
+                "Start the stage at {from} again: {} now reports version {}",
                 inputs.new_service, inputs.new_version
             ),
             "The evidence so far was about other code.",
         ),
         GuardTurn::Overdue if stage.course.iter().any(|course| course.breach.is_some()) => (
             format!(
-                "The rollout has stepped back to {from}%, but its totals have not recovered: {finding}"
+                "The rollout has stepped back to {from}, but its totals have not recovered: {finding}"
             ),
             "The cause may not be the flag. The rollout tries again once the totals are normal.",
         ),
         GuardTurn::Overdue if !(1..=inputs.log_time_ms).contains(&stage.deadline_ms) => (
-            format!("A guardrail keeps holding the rollout at {from}%: {finding}"),
+            format!("A guardrail keeps holding the rollout at {from}: {finding}"),
             "It goes on if the cause ends, or if a person advances it.",
         ),
         GuardTurn::Overdue => (
             format!(
-                "The rollout has waited at {from}% beyond its deadline: {}",
+                "The rollout has waited at {from} beyond its deadline: {}",
                 obstacle(inputs, guard)
             ),
             "It keeps its share and its guardrails, and goes on if the cause ends.",

@@ -59,7 +59,6 @@ pub fn has_direction(metric: &str) -> bool {
 }
 
 /// The default guardrails: errors and mean latency, over all requests and by route, and the p99 over all requests.
-#[doc(hidden)]
 #[must_use]
 pub fn requests() -> Vec<GuardRule> {
     let rule =
@@ -82,7 +81,6 @@ pub fn requests() -> Vec<GuardRule> {
 }
 
 /// For each guardrail on errors, one that holds a rollout on a large rise in refusals. Requests may have no status.
-#[doc(hidden)]
 #[must_use]
 pub fn refusals(rules: &[GuardRule]) -> Vec<GuardRule> {
     let reads_errors = |rule: &&GuardRule| {
@@ -105,7 +103,6 @@ pub fn refusals(rules: &[GuardRule]) -> Vec<GuardRule> {
 }
 
 /// Whether each service's totals hold what the rule reads.
-#[doc(hidden)]
 #[must_use]
 pub fn is_kept_by_service(rule: &GuardRule) -> bool {
     let is_plain =
@@ -117,7 +114,6 @@ pub fn is_kept_by_service(rule: &GuardRule) -> bool {
 
 /// The chosen guardrails, then the defaults that they do not replace. A relative limit replaces one on the same statistic.
 /// One that is no tighter keeps the default's minimum change, so that a higher limit never tolerates less.
-#[doc(hidden)]
 #[must_use]
 pub fn with_defaults(mut chosen: Vec<GuardRule>, defaults: Vec<GuardRule>) -> Vec<GuardRule> {
     let subject = |rule: &GuardRule| {

@@ -1,4 +1,4 @@
-//! `guard/2` on each kind of release and evidence.
+//! The policy on each kind of release and evidence.
 
 use featureops_proto::v1::{GuardAction, GuardEvidence, GuardInputs, GuardReading, GuardRule};
 
@@ -606,7 +606,6 @@ fn a_rejection_covers_only_its_metric_until_the_harm_doubles() {
 fn failures_among_the_users_of_an_earlier_rule_only_propose_to_end_a_rollout() {
     let mut scenario = split(errors(), |_| (0.01, 50.0), (0.01, 50.0));
     scenario.situation.is_rollout = true;
-    scenario.situation.chosen_policy = crate::versions::Policy::LIVE;
     for (minute, user) in (0..20).flat_map(|minute| (0..400).map(move |user| (minute, user))) {
         scenario.add(
             minute,

@@ -5,6 +5,9 @@ mod modules;
 mod per_user;
 mod rates;
 mod scenario;
+mod upgraded;
+
+use std::collections::BTreeMap;
 
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::incident::Recovery;
@@ -12,8 +15,13 @@ use featureops_proto::v1::{
     Decision, GuardAction, GuardArm, GuardBaseline, GuardInputs, GuardRule,
 };
 
+use crate::actions::replay::{Unavailable, replay};
+use crate::actions::{backtest, protect};
+use crate::checks::situation::Situation;
+use crate::checks::sources::assemble;
+use crate::data::observed::Observed;
 use crate::report::diagnosis;
-use crate::{ALL_TRAFFIC, Cell, Measured, policy};
+use crate::{ALL_TRAFFIC, Bin, Cell, Measured, quantile_of};
 
 const MINUTE_MS: i64 = 60_000;
 
@@ -75,25 +83,16 @@ fn add(cell: &mut Cell, user: u64, weight: f64, value: f64) {
     cell.events += 1.0;
 }
 
-/// Lets the same 1,000 users visit every minute. User 0 is always treated. Returns the decisions with their minutes.
-fn run(
+/// Lets the same 1,000 users visit every minute. User 0 is always treated.
+fn measure(
     seed: u64,
     minutes: i64,
     statistic: &str,
     values: impl Fn(&Visit) -> Vec<f64>,
-) -> (Vec<(i64, Decision)>, Measured) {
+) -> Measured {
     let mut measured = Measured {
         rule: rule(statistic),
         ..Measured::default()
-    };
-
-    let mut decisions = Vec::new();
-    let mut inputs = GuardInputs {
-        arms: arms(),
-        comparisons: 1,
-        automatic: true,
-        period_ms: MINUTE_MS,
-        ..GuardInputs::default()
     };
 
     for minute in 0..minutes {
@@ -131,26 +130,74 @@ fn run(
                 .or_default()
                 .insert(minute, cell);
         }
+    }
 
-        inputs.log_time_ms = (minute + 1) * MINUTE_MS;
-        inputs.series = measured
-            .compare(&inputs.arms[0], &inputs.arms[1])
-            .into_iter()
-            .collect();
+    measured
+}
 
-        if let Some(decision) = policy::decide(inputs.clone()) {
-            assert_eq!(policy::replay(&decision).as_ref(), Ok(&decision));
-            inputs
-                .progress
-                .get_or_insert_default()
-                .step_down_ms
-                .insert("on".into(), inputs.log_time_ms);
+/// The variants' events as a node stores them, with histograms and tails apart from the sums.
+fn observed(measured: &Measured) -> Observed {
+    let mut observed = Observed::new(&measured.rule);
+    let split = &mut observed.split;
+    let tail_from = measured.statistic(&measured.pooled("off", 7_500, 0..=i64::MAX));
 
-            decisions.push((minute, decision));
+    for (variant, cells) in &measured.values {
+        if variant == ALL_TRAFFIC {
+            continue;
+        }
+        for (&period, cell) in cells {
+            let sums = Cell {
+                buckets: BTreeMap::new(),
+                ..cell.clone()
+            };
+            let values = split.measured.values.entry(variant.clone()).or_default();
+            values.insert(period, sums);
+            if quantile_of(&measured.rule).is_none() {
+                continue;
+            }
+
+            let bins = cell.buckets.values().map(|bucket| {
+                let count = bucket.clusters.iter().map(|[count, _]| count).sum();
+                Bin::new(bucket.bounds.0, bucket.bounds.1, count)
+            });
+            let histograms = split.bins.entry(variant.clone()).or_default();
+            histograms.insert(period, bins.collect());
+            let tails = split.tails.entry(variant.clone()).or_default();
+            tails.insert(period, cell.beyond(tail_from, false));
         }
     }
 
-    (decisions, measured)
+    observed
+}
+
+fn situation(minutes: i64) -> Situation {
+    let variants = ["off", "on"].map(str::to_owned);
+    Situation {
+        arms: arms(),
+        served: variants.to_vec(),
+        randomized: variants.to_vec(),
+        last: minutes - 1,
+        period_ms: MINUTE_MS,
+        ..Situation::default()
+    }
+}
+
+/// The reductions of the variant's traffic, with their minutes.
+fn reductions(measured: &Measured, minutes: i64) -> Vec<(i64, GuardAction)> {
+    backtest::play(situation(minutes), &[observed(measured)], minutes, 60)
+        .steps
+        .into_iter()
+        .filter(|step| step.action > GuardAction::Hold)
+        .map(|step| (step.period, step.action))
+        .collect()
+}
+
+fn decide(inputs: &GuardInputs) -> Option<Decision> {
+    let decision = protect::decide(inputs, &protect::assess(inputs))
+        .into_iter()
+        .next()?;
+    assert_eq!(replay(&decision).as_ref(), Ok(&decision));
+    Some(decision)
 }
 
 fn action(decision: &Decision) -> GuardAction {
@@ -158,10 +205,9 @@ fn action(decision: &Decision) -> GuardAction {
 }
 
 fn rolls_back(statistic: &str, values: impl Fn(&Visit) -> Vec<f64>) -> bool {
-    run(1, 12, statistic, values)
-        .0
+    reductions(&measure(1, 12, statistic, values), 12)
         .iter()
-        .any(|(_, decision)| action(decision) == GuardAction::Rollback)
+        .any(|(_, action)| *action == GuardAction::Rollback)
 }
 
 #[test]
@@ -190,7 +236,9 @@ fn harmless_variants_rarely_lose_traffic_although_the_same_users_keep_failing() 
 
     for (name, statistic, values) in cases {
         let acted = (0..runs)
-            .filter(|seed| !run(*seed, minutes, statistic, values).0.is_empty())
+            .filter(|seed| {
+                !reductions(&measure(*seed, minutes, statistic, values), minutes).is_empty()
+            })
             .count();
         println!("{name}: {acted} of {runs} harmless variants lost traffic");
         assert!(acted as u64 * 20 <= runs, "{name}");
@@ -199,8 +247,9 @@ fn harmless_variants_rarely_lose_traffic_although_the_same_users_keep_failing() 
 
 #[test]
 fn more_requests_a_retry_loop_a_shared_shock_and_missing_data_are_no_harm() {
-    let quiet =
-        |statistic, values: &dyn Fn(&Visit) -> Vec<f64>| run(1, 12, statistic, values).0.is_empty();
+    let quiet = |statistic, values: &dyn Fn(&Visit) -> Vec<f64>| {
+        reductions(&measure(1, 12, statistic, values), 12).is_empty()
+    };
     assert!(quiet("mean", &|visit| vec![
         100.0 + 50.0 * visit.luck;
         if visit.treated {
@@ -256,35 +305,35 @@ fn errors_without_successes_are_compared_per_share_of_traffic() {
     assert!(!rolls_back("rate", errors(0.05, 0.05)));
 }
 
+/// The variant fails 14% of its requests, against the usual 5%, from minute 5 until `end`.
+fn moderate_harm(minutes: i64, end: i64) -> Measured {
+    measure(2, minutes, "rate", |visit| {
+        let is_harmed = visit.treated && (5..end).contains(&visit.minute);
+        visit.fails(if is_harmed { 0.14 } else { 0.05 })
+    })
+}
+
+fn inputs_of_moderate_harm() -> GuardInputs {
+    let observed = observed(&moderate_harm(12, 12));
+    GuardInputs {
+        arms: arms(),
+        series: assemble(&observed, &Default::default, &situation(12)).series,
+        comparisons: 1,
+        automatic: true,
+        period_ms: MINUTE_MS,
+        log_time_ms: 12 * MINUTE_MS,
+        ..GuardInputs::default()
+    }
+}
+
 #[test]
 fn moderate_harm_steps_down_then_rolls_back_and_recovery_is_verified() {
-    let fault = |end: i64| {
-        move |visit: &Visit| {
-            visit.fails(if visit.treated && (5..end).contains(&visit.minute) {
-                0.14
-            } else {
-                0.05
-            })
-        }
+    let measured = moderate_harm(24, 12);
+    let steps = reductions(&measured, 24);
+    let [(minute, GuardAction::StepDown), (_, GuardAction::Rollback)] = steps[..] else {
+        panic!("{steps:?}")
     };
-
-    let (decisions, measured) = run(2, 24, "rate", fault(12));
-    let [(minute, first), (_, second), ..] = &decisions[..] else {
-        panic!("{decisions:?}")
-    };
-    assert!((5..10).contains(minute), "{minute}");
-    assert_eq!(
-        [first, second].map(action),
-        [GuardAction::StepDown, GuardAction::Rollback]
-    );
-
-    assert_eq!(
-        (
-            &first.weights_after[..],
-            first.guard.as_ref().unwrap().users_protected
-        ),
-        (&[9_000, 1_000][..], 150)
-    );
+    assert!((5..10).contains(&minute), "{minute}");
 
     assert_eq!(
         diagnosis::recovery(&measured, 0.05, 5..=11, 12..=23).0,
@@ -297,39 +346,52 @@ fn moderate_harm_steps_down_then_rolls_back_and_recovery_is_verified() {
     );
 
     assert_eq!(
-        diagnosis::recovery(&run(2, 24, "rate", fault(24)).1, 0.05, 5..=11, 12..=23).0,
+        diagnosis::recovery(&moderate_harm(24, 24), 0.05, 5..=11, 12..=23).0,
         Recovery::NotRecovered
     );
+}
 
-    let mut inputs = second.guard.clone().unwrap().inputs.unwrap();
-    inputs.series = run(2, 12, "rate", fault(12))
-        .1
-        .compare(&arms()[0], &arms()[1])
-        .into_iter()
-        .collect();
+#[test]
+fn the_action_on_moderate_harm_depends_on_earlier_steps_other_variants_and_the_guardrail() {
+    let mut inputs = inputs_of_moderate_harm();
+    let step_down = decide(&inputs).unwrap();
+    assert_eq!(step_down.weights_after, [9_000, 1_000]);
+    assert_eq!(step_down.guard.unwrap().users_protected, 150);
+
+    let progress = inputs.progress.get_or_insert_default();
+    progress.step_down_ms.insert("on".into(), 11 * MINUTE_MS);
+    assert_eq!(action(&decide(&inputs).unwrap()), GuardAction::Rollback);
 
     inputs.arms.push(GuardArm {
         variant: "healthy".into(),
         ..arms().remove(1)
     });
-
-    assert_eq!(
-        action(&policy::decide(inputs.clone()).unwrap()),
-        GuardAction::RemoveArm
-    );
+    assert_eq!(action(&decide(&inputs).unwrap()), GuardAction::RemoveArm);
 
     inputs.series[0].rule.as_mut().unwrap().hold_only = true;
-    assert_eq!(policy::decide(inputs.clone()), None);
-    assert_eq!(
-        action(
-            &policy::decide(GuardInputs {
-                grows: true,
-                ..inputs
-            })
-            .unwrap()
-        ),
-        GuardAction::Hold
-    );
+    assert_eq!(decide(&inputs), None);
+    inputs.grows = true;
+    assert_eq!(action(&decide(&inputs).unwrap()), GuardAction::Hold);
+}
+
+#[test]
+fn a_decision_names_the_policy_and_one_of_another_version_is_not_recomputed() {
+    let decision = decide(&inputs_of_moderate_harm()).unwrap();
+    let inputs = decision.guard.as_ref().unwrap().inputs.as_ref().unwrap();
+    assert_eq!(decision.policy, format!("guard/{}", inputs.version));
+
+    for version in 1..inputs.version {
+        let policy = format!("guard/{version}");
+        let recorded = Decision {
+            policy: policy.clone(),
+            ..decision.clone()
+        };
+        assert_eq!(replay(&recorded), Err(Unavailable::Policy(policy)));
+    }
+
+    let mut without_inputs = decision;
+    without_inputs.guard.as_mut().unwrap().inputs = None;
+    assert_eq!(replay(&without_inputs), Err(Unavailable::NoEvidence));
 }
 
 #[test]
@@ -341,7 +403,7 @@ fn a_late_onset_does_not_hide_the_level_that_a_metric_returns_to() {
             _ => visit.fails(0.03),
         };
         // Control was better than usual by chance, and the onset is dated three minutes late.
-        diagnosis::recovery(&run(4, 40, "rate", fails).1, 0.02, 23..=24, 25..=39).0
+        diagnosis::recovery(&measure(4, 40, "rate", fails), 0.02, 23..=24, 25..=39).0
     };
     assert_eq!(
         [0.027, 0.04].map(after_fault),
@@ -364,7 +426,7 @@ fn a_flag_is_blamed_for_its_own_fault_but_not_for_a_shared_shock() {
             flag: "f".into(),
             arms: arms(),
             change: 0,
-            measured: run(3, 8, "rate", fails).1,
+            measured: measure(3, 8, "rate", fails),
         };
 
         diagnosis::suspects(&[flag], &(5..=7))
@@ -379,7 +441,7 @@ fn a_flag_is_blamed_for_its_own_fault_but_not_for_a_shared_shock() {
 fn a_flag_that_changed_just_before_a_late_onset_is_blamed_and_named() {
     use featureops_proto::v1::{GuardTurn, Incident, IncidentAction};
     let fails = |visit: &Visit| visit.fails(if visit.treated { 0.4 } else { 0.005 });
-    let measured = run(3, 8, "rate", fails).1;
+    let measured = measure(3, 8, "rate", fails);
     let flag = diagnosis::FlagEvidence {
         flag: "other".into(),
         arms: arms(),
@@ -400,7 +462,7 @@ fn a_flag_that_changed_just_before_a_late_onset_is_blamed_and_named() {
         ..Incident::default()
     };
 
-    crate::report::reasons::describe(&mut incident);
+    crate::report::incident_summary::describe(&mut incident);
     assert!(
         incident
             .summary
@@ -418,8 +480,8 @@ fn a_flag_that_changed_just_before_a_late_onset_is_blamed_and_named() {
 }
 
 #[test]
-fn without_a_control_only_a_shift_just_after_the_flags_change_rolls_back() {
-    let needs_approval = |shift: f64, change: i64, concurrent_changes: u32| {
+fn without_a_control_only_a_shift_just_after_the_flags_change_proposes_a_rollback() {
+    let needs_approval = |shift: f64, change: i64| {
         let values = (0..128)
             .map(|minute| 100.0 + 5.0 * uniform(minute) + if minute >= 120 { shift } else { 0.0 })
             .collect();
@@ -434,24 +496,20 @@ fn without_a_control_only_a_shift_just_after_the_flags_change_rolls_back() {
             arms: arms(),
             baselines,
             change_ms: change * MINUTE_MS,
-            concurrent_changes,
+            log_time_ms: 128 * MINUTE_MS,
             period_ms: MINUTE_MS,
             ..GuardInputs::default()
         };
 
-        policy::decide(inputs).map(|decision| decision.guard.unwrap().needs_approval)
+        decide(&inputs).map(|decision| decision.guard.unwrap().needs_approval)
     };
 
-    assert_eq!(
-        [needs_approval(50.0, 119, 0), needs_approval(50.0, 119, 1)],
-        [Some(false), Some(true)]
-    );
-
+    assert_eq!(needs_approval(50.0, 119), Some(true));
     assert_eq!(
         [
-            needs_approval(50.0, 20, 0),
-            needs_approval(50.0, 124, 0),
-            needs_approval(-50.0, 119, 0)
+            needs_approval(50.0, 20),
+            needs_approval(50.0, 124),
+            needs_approval(-50.0, 119)
         ],
         [None; 3]
     );

@@ -1,4 +1,4 @@
-//! False alarms, detection and delay of `guard/2` over many seeded rollouts. `FEATUREOPS_LONG=1` runs 400 of each kind.
+//! False alarms, detection and delay of the policy over many seeded rollouts. `FEATUREOPS_LONG=1` runs 400 of each kind.
 
 use featureops_proto::v1::{GuardAction, GuardRule};
 

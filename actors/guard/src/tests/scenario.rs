@@ -6,7 +6,8 @@ use featureops_proto::v1::{GuardAction, GuardArm, GuardRule};
 use super::uniform;
 use crate::actions::backtest;
 use crate::actions::backtest::Backtest;
-use crate::checks::sources::{Observed, Situation};
+use crate::checks::situation::Situation;
+use crate::data::observed::Observed;
 use crate::{Bin, Cell, Traffic, quantile_of};
 
 pub struct Dice(u64);

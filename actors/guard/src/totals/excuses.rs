@@ -69,13 +69,11 @@ impl Comparison<'_> {
     pub(super) fn check(&self, series: &Series) -> Option<TotalsCheck> {
         let frame = &self.frame_of(series);
         let mut check = self.check_against_past(series, frame)?;
-        if !frame.policy.totals_give_way
-            || !matches!(check.outcome(), Outcome::Doubtful | Outcome::Breached)
-        {
+        if !matches!(check.outcome(), Outcome::Doubtful | Outcome::Breached) {
             return Some(check);
         }
 
-        if frame.policy.judges_all_routes && self.is_mix_of_routes(series, &check) {
+        if self.is_mix_of_routes(series, &check) {
             check.set_outcome(Outcome::Normal);
             check.reading.as_mut()?.onset_time = None;
             return Some(check);
@@ -101,7 +99,7 @@ impl Comparison<'_> {
         if check.outcome() == Outcome::Breached
             && self.course.breach.is_some()
             && (series.has_recovered(check.limit, frame.last)
-                || (frame.policy.waits_out_outages && !series.is_still_raised(&check, frame.last)))
+                || !series.is_still_raised(&check, frame.last))
         {
             check.set_outcome(Outcome::Doubtful);
         }
@@ -109,8 +107,7 @@ impl Comparison<'_> {
         check.variant_is_worse = self
             .splits_of(&series.rule)
             .any(|split| split.is_variant_worse(frame.last));
-        check.is_outage = frame.policy.waits_out_outages
-            && check.outcome() == Outcome::Breached
+        check.is_outage = check.outcome() == Outcome::Breached
             && has_control
             && !check.variant_is_worse
             && self.is_outage(series);
@@ -120,11 +117,8 @@ impl Comparison<'_> {
     /// Keeps a mean or a failure rate without user ids from reducing traffic while the variant's users explain its difference
     /// from control. The gate and the totals still judge it.
     pub(super) fn excuse_user_mix(&self, inputs: &mut GuardInputs) {
-        let may_be_mix = |series: &&Series| {
-            series.of_audience
-                && quantile_of(&series.rule).is_none()
-                && (is_mean(&series.rule) || self.frame.policy.excuses_moved_failures)
-        };
+        let may_be_mix =
+            |series: &&Series| series.of_audience && quantile_of(&series.rule).is_none();
 
         for audience in self.series.iter().filter(may_be_mix) {
             let rule = &audience.rule;

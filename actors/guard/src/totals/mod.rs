@@ -40,7 +40,6 @@ use crate::data::observed::{NO_CONTROL, Observed};
 use crate::data::periods::{GRACE_PERIODS, HORIZON, PAST_PERIODS};
 use crate::data::traffic::Traffic;
 use crate::report::suggest::{REFUSALS, is_kept_by_service};
-use crate::versions::Special;
 
 const ALL_BASIS_POINTS: u32 = 10_000;
 /// The record is written once it lacks this many periods.
@@ -80,19 +79,16 @@ pub trait Source {
 
     /// All requests of each route of the rule's service, from a period on.
     /// The route `None` has the requests of those that had no room of their own.
-    #[doc(hidden)]
     fn routes(&self, _rule: &GuardRule, _first: i64) -> Vec<(Option<String>, Traffic)> {
         Vec::new()
     }
 
     /// Whether the service reads the flag itself, as opposed to being called by one that does.
-    #[doc(hidden)]
     fn reads_flag(&self, _service: &str) -> bool {
         false
     }
 
     /// The flag's services that send the rule's metric, if others send it too. `None` if all traffic stands for them.
-    #[doc(hidden)]
     fn own_senders(&self, _rule: &GuardRule) -> Option<Vec<String>> {
         None
     }
@@ -192,7 +188,6 @@ impl<'a> Comparison<'a> {
 
         let is_stepped_back = course.breach.is_some();
         let frame = Frame {
-            policy: *situation.policy(),
             period_ms,
             start: course.baseline_ms / period_ms,
             first: if is_stepped_back {
@@ -258,6 +253,14 @@ impl<'a> Comparison<'a> {
         period < self.frame.start || (self.course.breach.is_none() && period >= self.frame.first)
     }
 
+    /// Whether the course began when the variant already had the whole audience, as it can after an upgrade.
+    /// No control will fill the baseline then, so the variant's own earlier requests do.
+    fn began_at_full_share(&self) -> bool {
+        self.basis_points == ALL_BASIS_POINTS
+            && self.course.reached_ms <= self.course.baseline_ms
+            && self.course.control_ms == 0
+    }
+
     /// Takes the audience's events under a guardrail, or under one of its routes.
     pub fn add(
         &mut self,
@@ -316,7 +319,7 @@ impl<'a> Comparison<'a> {
 
         let mut periods = control.clone();
         merge(&mut periods, &exposed, |_| true);
-        if self.frame.policy.totals_give_way && quantile_of(rule).is_none() {
+        if quantile_of(rule).is_none() {
             self.splits.push(Split {
                 rule: rule.clone(),
                 control: control.clone(),
@@ -328,6 +331,11 @@ impl<'a> Comparison<'a> {
         merge(&mut unharmed, &by_rules, |period| {
             (period - 1..=period + 1).all(|near| self.share(near) < ALL_BASIS_POINTS)
         });
+        if self.began_at_full_share() {
+            merge(&mut unharmed, &exposed, |period| {
+                period < self.frame.start && self.share(period) == ALL_BASIS_POINTS
+            });
+        }
         unharmed.retain(|period, _| self.is_calm(*period));
         let key = key(rule, true);
         let of_all_routes = self
@@ -363,12 +371,7 @@ impl<'a> Comparison<'a> {
     }
 
     fn add_all_traffic(&mut self, rule: GuardRule, source: &impl Source) {
-        let Frame {
-            start,
-            last,
-            policy,
-            ..
-        } = self.frame;
+        let Frame { start, last, .. } = self.frame;
 
         let key = key(&rule, false);
         let stored = self.record.series.get(&key);
@@ -384,7 +387,7 @@ impl<'a> Comparison<'a> {
             return;
         }
 
-        if stored.is_none() && policy.knows_usual_traffic && policy.has(Special::UsualBursts) {
+        if stored.is_none() {
             self.learn_history(&rule, &key, source);
         }
         let periods = of_variant(&traffic, ALL_TRAFFIC, last);
@@ -500,7 +503,7 @@ impl<'a> Comparison<'a> {
             .course
             .accepted_problems()
             .any(|problem| problem == Problem::Vanished);
-        let unfinished = (self.frame.policy.compares_like_with_like && !is_accepted)
+        let unfinished = (!is_accepted)
             .then(|| volumes.unfinished_requests(&mut self.record))
             .flatten();
         self.has_news |= before != findings(&self.record);
@@ -556,7 +559,7 @@ impl<'a> Comparison<'a> {
                 .unwrap_or(check);
         }
 
-        if check.outcome() == Outcome::Normal && frame.policy.has(Special::RecentDoubts) {
+        if check.outcome() == Outcome::Normal {
             check = series
                 .recent_doubt(stored, self.usual(series), frame)
                 .unwrap_or(check);
@@ -598,7 +601,7 @@ impl<'a> Comparison<'a> {
 
         let expected_from = match series.of_audience {
             true => (self.share(i64::MAX) == ALL_BASIS_POINTS).then_some(frame.stage + 1),
-            false if frame.policy.totals_give_way && !self.is_last_stage => {
+            false if !self.is_last_stage => {
                 Some(frame.first.max(frame.last - RECENT_GAP_PERIODS + 1))
             }
             false => Some(frame.first),
@@ -676,7 +679,7 @@ impl<'a> Comparison<'a> {
             if is_crossed
                 && (series.variant == ALL_TRAFFIC || self.share(i64::MAX) == ALL_BASIS_POINTS)
             {
-                let onset = query::onset(series, &self.frame.policy, self.frame.period_ms)
+                let onset = query::onset(series, self.frame.period_ms)
                     .unwrap_or(self.frame.last - GRACE_PERIODS);
                 series.shared_breach |= series.caveat == NO_CONTROL
                     || self.course.breach.is_some()
@@ -713,9 +716,7 @@ impl<'a> Comparison<'a> {
             .iter()
             .filter(|rule| rule.bound.is_none() && rule.error_statuses != [REFUSALS])
         {
-            if self.frame.policy.judges_all_routes
-                && let Some(senders) = source.own_senders(rule)
-            {
+            if let Some(senders) = source.own_senders(rule) {
                 for service in senders.into_iter().take(MAX_SERVICES) {
                     let of_service = GuardRule {
                         service,
@@ -765,10 +766,7 @@ impl<'a> Comparison<'a> {
         rules: &[GuardRule],
         source: &impl Source,
     ) -> Option<RolloutBaseline> {
-        let judges_all_routes = self.frame.policy.judges_all_routes;
-        if judges_all_routes {
-            self.add_readers(source);
-        }
+        self.add_readers(source);
         self.add_services(rules, source);
 
         // The services' routes have their own room in the record.
@@ -780,9 +778,7 @@ impl<'a> Comparison<'a> {
             .count();
         let max_series = MAX_SERIES + service_routes;
         let mut room = max_series.saturating_sub(self.record.series.len());
-        if judges_all_routes {
-            self.add_service_routes(rules, source, service_routes);
-        }
+        self.add_service_routes(rules, source, service_routes);
 
         let until = std::mem::replace(&mut self.record.until, self.frame.settled);
         self.series
@@ -790,7 +786,7 @@ impl<'a> Comparison<'a> {
         for series in &self.series {
             let key = series.key.clone();
             let is_new = !self.record.series.contains_key(&key);
-            let needs_room = is_new && (series.of_audience || !judges_all_routes);
+            let needs_room = is_new && series.of_audience;
             if room > 0 || !needs_room {
                 room -= usize::from(needs_room);
                 series.settle(
@@ -838,12 +834,8 @@ impl<'a> Comparison<'a> {
             .totals_checks
             .sort_by_key(|check| (std::cmp::Reverse(urgency(check)), check.of_audience));
         self.attribute_limits(inputs);
-        if self.frame.policy.has(Special::UserMix) {
-            self.excuse_user_mix(inputs);
-        }
-        if self.frame.policy.knows_usual_traffic {
-            self.check_volumes(inputs, source);
-        }
+        self.excuse_user_mix(inputs);
+        self.check_volumes(inputs, source);
         (self.has_news || self.frame.settled - until >= STORED_PERIODS).then_some(self.record)
     }
 }

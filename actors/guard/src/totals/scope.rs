@@ -61,7 +61,7 @@ impl Comparison<'_> {
         thin.retain(|route| !routes.contains(route));
         scope.routes = routes.len() as u32;
         scope.thin_routes = thin.len() as u32;
-        if self.frame.is_due && self.frame.policy.limits_wait_for_evidence {
+        if self.frame.is_due {
             let route = |(service, route): &(&String, &String)| GuardRoute {
                 service: (*service).clone(),
                 route: (*route).clone(),

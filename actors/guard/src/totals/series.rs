@@ -19,7 +19,6 @@ use crate::checks::exact;
 use crate::data::compare::{failure_rate, sign};
 use crate::data::measure::quantile_of;
 use crate::data::periods::{BLIP_PERIODS, GRACE_PERIODS, HORIZON};
-use crate::versions::{Policy, Special};
 
 /// The spans of last periods that are tested. Quantiles are noisy in short ones.
 const SPANS: &[i64] = &[3, 5, 8, HORIZON, 30, HOUR];
@@ -167,7 +166,6 @@ pub struct Series {
 /// Which periods a check reads.
 #[derive(Debug, Clone, Copy)]
 pub struct Frame {
-    pub policy: Policy,
     pub period_ms: i64,
     /// The baseline is from before this period.
     pub start: i64,
@@ -646,9 +644,7 @@ impl Series {
             false => usual.jump > HALF_AS_MUCH_AGAIN.exceeded_factor,
         });
 
-        let has_sums = frame.policy.has(Special::BurstSums)
-            && !has_usual_bursts
-            && hour.events >= MIN_REFERENCE_EVENTS;
+        let has_sums = !has_usual_bursts && hour.events >= MIN_REFERENCE_EVENTS;
         let doubt = if rule.route.is_empty() {
             bursts::DOUBT_LOG_EVIDENCE
         } else {
@@ -656,10 +652,7 @@ impl Series {
         };
 
         let tests = [
-            frame
-                .policy
-                .has(Special::WorstQuarter)
-                .then(|| reference.clarity(rule, &now, WORST_QUARTER_Z, self.failures_together)),
+            Some(reference.clarity(rule, &now, WORST_QUARTER_Z, self.failures_together)),
             has_sums.then(|| {
                 self.burst_evidence(stored.bursts, &baseline, frame.settled + 1..=frame.last)
                     / doubt

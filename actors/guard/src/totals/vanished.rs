@@ -138,7 +138,7 @@ impl Volumes<'_> {
     fn has_other_readers(&self, periods: &[i64]) -> bool {
         let variant = self.variant.reported(periods);
         let control = self.control.reported(periods);
-        if !self.situation.policy().totals_give_way || control.ratio() > 1.0 - MIN_MISSING_SHARE {
+        if control.ratio() > 1.0 - MIN_MISSING_SHARE {
             return false;
         }
 

@@ -94,7 +94,6 @@ impl Parser {
     ///
     /// # Errors
     /// Tells the model why its reply cannot be used.
-    #[doc(hidden)]
     pub fn read_choice(
         &self,
         text: &str,

@@ -245,7 +245,6 @@ impl Choices {
 
 impl Parser {
     /// What a model may choose from for the request `text`. `earlier` is the text of the conversation so far.
-    #[doc(hidden)]
     pub fn choices(
         &self,
         text: &str,

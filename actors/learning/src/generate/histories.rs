@@ -2,8 +2,8 @@
 //! operational, scans are missing or incomplete, and some clients report no usage.
 
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom;
-use rand::{Rng, SeedableRng};
+use rand::seq::IndexedRandom;
+use rand::{RngExt, SeedableRng};
 use serde::{Deserialize, Serialize};
 
 use super::normal;
@@ -80,21 +80,21 @@ type Schedule = Box<dyn Fn(i64) -> Option<f64>>;
 
 /// Sets the configuration of a flag that follows `pattern`, and returns its traffic.
 fn configure(rng: &mut StdRng, pattern: Pattern, flag: &mut FlagHistory, today: i64) -> Schedule {
-    let mut unchanged = rng.gen_range(1..300);
-    let mut active = rng.gen_range(7..90);
+    let mut unchanged = rng.random_range(1..300);
+    let mut active = rng.random_range(7..90);
     let mut fixed = Some("off");
-    flag.changes = rng.gen_range(2..9);
-    let split = rng.gen_range(0.05..0.7);
+    flag.changes = rng.random_range(2..9);
+    let split = rng.random_range(0.05..0.7);
     let schedule: Schedule = match pattern {
         Pattern::Launched | Pattern::FinishedExperiment | Pattern::CodeRemoved => {
-            let won = rng.gen_bool(if pattern == Pattern::FinishedExperiment {
+            let won = rng.random_bool(if pattern == Pattern::FinishedExperiment {
                 0.4
             } else {
                 0.95
             });
 
             let removed = if pattern == Pattern::CodeRemoved {
-                rng.gen_range(1..=unchanged)
+                rng.random_range(1..=unchanged)
             } else {
                 0
             };
@@ -112,9 +112,9 @@ fn configure(rng: &mut StdRng, pattern: Pattern, flag: &mut FlagHistory, today: 
             };
 
             active = 0;
-            flag.changes = rng.gen_range(1..3);
-            flag.disabled = rng.gen_bool(0.5);
-            let deployed = pattern == Pattern::Upcoming && rng.gen_bool(0.7);
+            flag.changes = rng.random_range(1..3);
+            flag.disabled = rng.random_bool(0.5);
+            let deployed = pattern == Pattern::Upcoming && rng.random_bool(0.7);
             Box::new(move |_| deployed.then_some(0.0))
         }
         Pattern::RollingOut | Pattern::RunningExperiment => {
@@ -130,10 +130,10 @@ fn configure(rng: &mut StdRng, pattern: Pattern, flag: &mut FlagHistory, today: 
             let (period, length) = *[(30, 3), (91, 7), (365, 21), (365, 5)]
                 .choose(rng)
                 .unwrap_or(&(30, 3));
-            let ended = rng.gen_range(1..period - length);
-            let always_evaluated = rng.gen_bool(0.4);
+            let ended = rng.random_range(1..period - length);
+            let always_evaluated = rng.random_bool(0.4);
             unchanged = ended;
-            active = rng.gen_range(30..700);
+            active = rng.random_range(30..700);
             flag.changes = 3 + 2 * (active / period) as u32;
             Box::new(move |ago| {
                 let in_season = (ago - ended).rem_euclid(period) < length;
@@ -141,11 +141,11 @@ fn configure(rng: &mut StdRng, pattern: Pattern, flag: &mut FlagHistory, today: 
             })
         }
         Pattern::KillSwitch => {
-            let pulled = rng.gen_bool(0.4);
-            let on_error_path = rng.gen_bool(0.3);
-            flag.changes = 1 + 2 * u32::from(pulled) + u32::from(rng.gen_bool(0.2));
+            let pulled = rng.random_bool(0.4);
+            let on_error_path = rng.random_bool(0.3);
+            flag.changes = 1 + 2 * u32::from(pulled) + u32::from(rng.random_bool(0.2));
             active *= i64::from(flag.changes - 1);
-            let incident = if rng.gen_bool(0.5) { 1.0 } else { split };
+            let incident = if rng.random_bool(0.5) { 1.0 } else { split };
             Box::new(move |ago| {
                 if pulled && ago == unchanged {
                     Some(incident)
@@ -170,7 +170,7 @@ fn simulate(rng: &mut StdRng, id: &str, today: i64) -> SimulatedFlag {
     let area = ["checkout", "search", "billing", "profile", "export"]
         .choose(rng)
         .unwrap_or(&"app");
-    let prefix = if rng.gen_bool(if pattern == Pattern::KillSwitch {
+    let prefix = if rng.random_bool(if pattern == Pattern::KillSwitch {
         0.5
     } else {
         0.02
@@ -184,21 +184,23 @@ fn simulate(rng: &mut StdRng, id: &str, today: i64) -> SimulatedFlag {
         key: format!("{prefix}{area}-{id}"),
         flag_type: match pattern {
             Pattern::FinishedExperiment | Pattern::RunningExperiment => FlagType::Experiment,
-            Pattern::KillSwitch if rng.gen_bool(0.45) => FlagType::Operational,
+            Pattern::KillSwitch if rng.random_bool(0.45) => FlagType::Operational,
             Pattern::Permanent => FlagType::Permanent,
             _ => FlagType::Release,
         },
         tracked_since_day: today - 399,
         running_experiment: pattern == Pattern::RunningExperiment,
-        dependents: rng.gen_bool(0.02).into(),
-        hidden_clients: rng.gen_bool(0.2),
-        owner_active_day: rng.gen_bool(0.7).then(|| today - rng.gen_range(0..130)),
+        dependents: rng.random_bool(0.02).into(),
+        hidden_clients: rng.random_bool(0.2),
+        owner_active_day: rng
+            .random_bool(0.7)
+            .then(|| today - rng.random_range(0..130)),
         ..FlagHistory::default()
     };
 
     let schedule = configure(rng, pattern, &mut flag, today);
     let volume = match pattern {
-        _ if flag.hidden_clients && rng.gen_bool(0.5) => 0.0,
+        _ if flag.hidden_clients && rng.random_bool(0.5) => 0.0,
         Pattern::RarelyUsed => 0.015,
         _ => (6.0 + 2.0 * normal(rng)).exp(),
     };
@@ -208,14 +210,14 @@ fn simulate(rng: &mut StdRng, id: &str, today: i64) -> SimulatedFlag {
             continue;
         };
         let weekend = (day + 3).rem_euclid(7) >= 5;
-        let expected = volume * rng.gen_range(0.6..1.4) * if weekend { 0.5 } else { 1.0 };
+        let expected = volume * rng.random_range(0.6..1.4) * if weekend { 0.5 } else { 1.0 };
         let mut usage = DailyUsage {
             day,
             ..DailyUsage::default()
         };
 
         for (variant, share) in [("on", share), ("off", 1.0 - share)] {
-            let count = (expected * share + rng.gen_range(0.0..1.0)) as u64;
+            let count = (expected * share + rng.random_range(0.0..1.0)) as u64;
             usage
                 .variants
                 .extend((count > 0).then(|| (variant.to_owned(), count)));
@@ -228,20 +230,20 @@ fn simulate(rng: &mut StdRng, id: &str, today: i64) -> SimulatedFlag {
 
     let gone = matches!(pattern, Pattern::CodeRemoved | Pattern::Abandoned);
     let unwritten = pattern == Pattern::Upcoming && schedule(0).is_none();
-    let dynamic = rng.gen_bool(0.15);
-    let missed = rng.gen_bool(if dynamic { 0.15 } else { 0.01 });
-    flag.code = rng.gen_bool(0.8).then(|| CodeReferences {
-        scan_day: today - rng.gen_range(0..7),
+    let dynamic = rng.random_bool(0.15);
+    let missed = rng.random_bool(if dynamic { 0.15 } else { 0.01 });
+    flag.code = rng.random_bool(0.8).then(|| CodeReferences {
+        scan_day: today - rng.random_range(0..7),
         references: if gone || unwritten || missed {
             0
         } else {
-            rng.gen_range(1..8)
+            rng.random_range(1..8)
         },
         dynamic_keys: dynamic.into(),
     });
 
     let finished = matches!(pattern, Pattern::Launched | Pattern::FinishedExperiment)
-        && today - flag.changed_day >= rng.gen_range(10..=45);
+        && today - flag.changed_day >= rng.random_range(10..=45);
     SimulatedFlag {
         safe_to_remove: (gone || finished) && flag.dependents == 0,
         history: flag,
@@ -265,7 +267,7 @@ pub fn decisions(seed: u64, count: usize, today: i64) -> Vec<Decision> {
     for index in 0..count {
         let day = today - 1 - ((count - index) * 365 / count) as i64;
         let flag = simulate(rng, &format!("past-{index}"), day);
-        let archived = rng.gen_bool(if flag.safe_to_remove { 0.97 } else { 0.1 });
+        let archived = rng.random_bool(if flag.safe_to_remove { 0.97 } else { 0.1 });
         decisions.push(Decision::new(
             &flag.history,
             if archived {
@@ -289,12 +291,12 @@ pub fn decisions(seed: u64, count: usize, today: i64) -> Vec<Decision> {
 pub fn lifetimes(seed: u64, count: usize, today: i64) -> Vec<Lifetime> {
     let rng = &mut StdRng::seed_from_u64(seed);
     let lifetime = |_| {
-        let (flag_type, median) = match rng.gen_range(0..10) {
+        let (flag_type, median) = match rng.random_range(0..10) {
             0 => (FlagType::Operational, 700.0),
             1 | 2 => (FlagType::Experiment, 45.0),
             _ => (FlagType::Release, 90.0),
         };
-        let created_day = today - rng.gen_range(0..730);
+        let created_day = today - rng.random_range(0..730);
         let removed = created_day + (median * (0.8 * normal(rng)).exp()) as i64;
         Lifetime {
             flag_type,

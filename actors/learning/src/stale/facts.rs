@@ -10,7 +10,6 @@ pub struct FlagFacts {
     doubt: Option<String>,
     pub import: Option<Import>,
     /// The holdout that keeps a variant from before a ship, where that and no running experiment keeps the flag in use.
-    #[doc(hidden)]
     pub holdout: Option<String>,
 }
 

@@ -5,7 +5,6 @@ mod facts;
 mod history;
 mod lifetime;
 mod promotion;
-#[doc(hidden)]
 pub mod ranking;
 mod scans;
 

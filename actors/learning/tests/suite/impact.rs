@@ -4,7 +4,7 @@ use featureops_learning::impact::{self, Change, Metric, Replayed, Request, RiskL
 use featureops_learning::{Error, Kind, Model, Scores, generate};
 use featureops_testkit::count;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::{NEVER, TODAY};
 
@@ -32,7 +32,7 @@ fn affected_user_intervals_cover_the_truth() {
         let mut covered = [0.0; 3];
         let mut close = 0.0;
         for _ in 0..runs {
-            let reach = rng.gen_range(0.02..0.98);
+            let reach = rng.random_range(0.02..0.98);
             let mut request = Request {
                 population,
                 stages: vec![0.05, 0.5, 1.0],
@@ -42,7 +42,7 @@ fn affected_user_intervals_cover_the_truth() {
             let mut truth = [0.0; 3];
             for user in 0..population {
                 // Given that the user is changed, `draw` is also a uniform bucket.
-                let draw = rng.r#gen::<f64>() / reach;
+                let draw = rng.random::<f64>() / reach;
                 for (truth, stage) in truth.iter_mut().zip(&request.stages) {
                     *truth += f64::from(draw < *stage);
                 }

@@ -6,7 +6,7 @@ use featureops_learning::stale::{
 };
 use featureops_learning::{Kind, Model};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::{NEVER, TODAY};
 
@@ -17,10 +17,10 @@ struct Flag {
 
 /// A flag on a cluster that is so many days old. Most flags came with the move, in their final state.
 fn draw(rng: &mut StdRng, number: usize, days: i64) -> Flag {
-    let age = if rng.gen_bool(0.7) {
+    let age = if rng.random_bool(0.7) {
         days
     } else {
-        rng.gen_range(0..days)
+        rng.random_range(0..days)
     };
 
     let mut history = FlagHistory {
@@ -34,15 +34,15 @@ fn draw(rng: &mut StdRng, number: usize, days: i64) -> Flag {
     };
 
     let mut is_in_code = true;
-    let is_stale = match rng.gen_range(0..20) {
+    let is_stale = match rng.random_range(0..20) {
         // Releases, which are needed for a rollback for some weeks.
         0..9 => {
-            if age < days || rng.gen_bool(0.3) {
+            if age < days || rng.random_bool(0.3) {
                 history.changes = 3;
-                history.changed_day += rng.gen_range(0..=age.min(30));
+                history.changed_day += rng.random_range(0..=age.min(30));
             }
 
-            TODAY - history.changed_day >= rng.gen_range(14..45)
+            TODAY - history.changed_day >= rng.random_range(14..45)
         }
         9..12 => {
             is_in_code = false;
@@ -50,7 +50,7 @@ fn draw(rng: &mut StdRng, number: usize, days: i64) -> Flag {
         }
         // Switches that rest on `true`. Some are marked or named as such.
         12..15 => {
-            match rng.gen_range(0..3) {
+            match rng.random_range(0..3) {
                 0 => history.flag_type = FlagType::Operational,
                 1 => history.key += "-kill-switch",
                 _ => {}

@@ -8,7 +8,7 @@ use featureops_learning::{
 use featureops_testkit::count;
 use ndarray::Array2;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use sha2::{Digest, Sha256};
 
 use crate::{NEVER, TODAY};
@@ -153,7 +153,7 @@ fn a_correct_champion_is_rarely_replaced() {
                 ..Default::default()
             };
 
-            rollout.failed = rng.gen_bool(impact::assess(&prior, &request).unwrap().risk);
+            rollout.failed = rng.random_bool(impact::assess(&prior, &request).unwrap().risk);
             rollout.revenue_loss = None;
         }
 
@@ -216,7 +216,7 @@ fn a_model_serves_only_if_it_beats_the_teams_base_rate() {
         let mut rng = StdRng::seed_from_u64(seed);
         let mut rollouts = generate::rollouts(seed, 150, TODAY);
         for rollout in &mut rollouts {
-            rollout.failed = rng.gen_bool(0.4);
+            rollout.failed = rng.random_bool(0.4);
             rollout.revenue_loss = None;
         }
 

@@ -8,7 +8,7 @@ use featureops_learning::stale::{
 use featureops_learning::{Kind, Model};
 use featureops_testkit::count;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::{NEVER, TODAY};
 
@@ -70,7 +70,7 @@ impl Flag {
 }
 
 fn imported(rng: &mut StdRng, number: usize, team: Team) -> Flag {
-    let mut flag = Flag::new(number, TODAY - rng.gen_range(90..900), team);
+    let mut flag = Flag::new(number, TODAY - rng.random_range(90..900), team);
     flag.is_needed = number % 5 < 2;
     match number % 10 {
         // Kill switches that rest on `true`. Half of them are marked.
@@ -86,7 +86,7 @@ fn imported(rng: &mut StdRng, number: usize, team: Team) -> Flag {
         1 | 5 | 6 => flag.history.changes = 3,
         _ => {
             flag.launch(flag.history.created_day + 30);
-            flag.cleanup_day = Some(TODAY + rng.gen_range(0..500));
+            flag.cleanup_day = Some(TODAY + rng.random_range(0..500));
         }
     }
 
@@ -105,10 +105,10 @@ fn year(seed: u64, team: Team) -> Vec<[(f64, f64); 2]> {
     for day in (TODAY..=TODAY + 365).step_by(STEP_DAYS as usize) {
         for _ in 0..2 {
             let mut flag = Flag::new(created, day, team);
-            let launch_day = day + rng.gen_range(7..30);
+            let launch_day = day + rng.random_range(7..30);
             flag.launch_day = Some(launch_day);
             flag.cleanup_day =
-                Some(launch_day + team.rollback_days + STEP_DAYS + rng.gen_range(0..30));
+                Some(launch_day + team.rollback_days + STEP_DAYS + rng.random_range(0..30));
             flags.push(flag);
             created += 1;
         }
@@ -137,8 +137,8 @@ fn year(seed: u64, team: Team) -> Vec<[(f64, f64); 2]> {
 
             let is_due = flag.is_in_code && flag.cleanup_day.is_some_and(|due| due <= day);
             let is_questioned =
-                flag.is_needed && flag.history.kept_day.is_none() && rng.gen_bool(0.003);
-            if is_questioned || (is_due && rng.gen_bool(team.keeps)) {
+                flag.is_needed && flag.history.kept_day.is_none() && rng.random_bool(0.003);
+            if is_questioned || (is_due && rng.random_bool(team.keeps)) {
                 decisions.push(Decision::new(&flag.history, Action::Keep, day));
                 flag.history.kept_day = Some(day);
                 flag.is_needed = true;
@@ -146,7 +146,7 @@ fn year(seed: u64, team: Team) -> Vec<[(f64, f64); 2]> {
             } else if is_due {
                 flag.is_in_code = false;
                 flag.cleanup_day = Some(day);
-                flag.archive_day = Some(day + rng.gen_range(14..40));
+                flag.archive_day = Some(day + rng.random_range(14..40));
             }
         }
 

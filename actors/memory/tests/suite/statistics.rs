@@ -6,7 +6,7 @@ use featureops_memory::stats::stats;
 use featureops_proto::v1::{MemoryEffect, MemoryEntry};
 use featureops_testkit::{count, data_set};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use rand_distr::{StandardNormal, StudentT};
 
 use crate::{entry, history};
@@ -61,7 +61,7 @@ fn simulate(experiments: usize, rng: &mut StdRng) -> (Vec<MemoryEntry>, Vec<f64>
     let experiment = |at: usize| {
         let (pattern, mean) = [("trust", 0.04), ("color", 0.0), ("urgency", -0.01)][at % 3];
         let effect: f64 = mean + 0.02 * rng.sample::<f64, _>(StudentT::new(4.0).unwrap());
-        let error: f64 = rng.gen_range(0.01..0.05);
+        let error: f64 = rng.random_range(0.01..0.05);
         let ratio = (effect + error * rng.sample::<f64, _>(StandardNormal)).exp();
         (
             entry(&at.to_string(), pattern, ratio - 1.0, ratio * error),
@@ -195,12 +195,12 @@ fn shrinkage_removes_the_winners_curse_on_upworthy() {
             // The files sort the arms by their result, so the control must be drawn at random.
             let mut views = views.clone();
             let mut clicks = clicks.clone();
-            let control = rng.gen_range(0..arms);
+            let control = rng.random_range(0..arms);
             views.swap(0, control);
             clicks.swap(0, control);
             let first: Vec<f64> = clicks
                 .iter()
-                .map(|clicks| (0..*clicks as u32).filter(|_| rng.r#gen()).count() as f64)
+                .map(|clicks| (0..*clicks as u32).filter(|_| rng.random()).count() as f64)
                 .collect();
 
             let second: Vec<f64> = clicks

@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
-use featureops_proto::internal::{levels, person};
+use featureops_proto::internal::person;
 use featureops_proto::log::{InvitationRecord, SessionRecord, TokenRecord};
 use featureops_proto::v1::{Account, Principal, Token};
 use featureops_proto::{timestamp, timestamp_if_set};
 
 use super::tokens::expire_ms;
 use crate::State;
+use crate::replay::levels;
 
 /// As long as the console's cookie lasts.
 pub const SESSION_MS: i64 = 12 * 3_600_000;
@@ -69,14 +70,12 @@ impl State {
     }
 
     /// One record for each session: a copy of the person's token, with the session's secret and end.
-    #[doc(hidden)]
     pub fn session_secrets(&self) -> impl Iterator<Item = TokenRecord> {
         self.sessions()
             .map(|(record, session)| session_secret(record, session))
     }
 
     /// The one of [`Self::session_secrets`] with this key id.
-    #[doc(hidden)]
     #[must_use]
     pub fn session(&self, key_id: &str) -> Option<TokenRecord> {
         let found = self
@@ -93,7 +92,6 @@ impl State {
     }
 
     /// The link whose secret has this hash.
-    #[doc(hidden)]
     #[must_use]
     pub fn invitation(&self, secret_hash: &[u8]) -> Option<Invitation> {
         self.tokens.values().find_map(|record| {
@@ -109,7 +107,6 @@ impl State {
     /// The token's id and the password's hash of someone who can sign in at `now_ms`.
     ///
     /// The case of `id` matters only between two people whose names differ in nothing else.
-    #[doc(hidden)]
     #[must_use]
     pub fn password_of(&self, id: &str, now_ms: i64) -> Option<(String, String)> {
         let people = self

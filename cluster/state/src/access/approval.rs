@@ -4,7 +4,6 @@
 //! default, so a new command does not compile until it is classified.
 
 use featureops_proto::internal::flag::{boolean_variant, serving};
-use featureops_proto::internal::levels;
 use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
@@ -27,6 +26,7 @@ use crate::experiments::allocation::weights_of;
 use crate::experiments::campaigns::open_round;
 use crate::flags::schedules::{flag_of, time_ms};
 use crate::flags::stages::is_launch;
+use crate::replay::levels;
 use crate::state::key;
 use crate::store::Resource as _;
 
@@ -46,7 +46,6 @@ impl State {
     /// Whether this caller's command needs approval. Ending a rollout's guardrails early takes the right to remove guardrails, or an approval.
     /// During a freeze, an agent needs one to raise exposure in any environment. So does an approver who undoes the
     /// protection of a flag whose team requires its own reviewers.
-    #[doc(hidden)]
     #[must_use]
     pub fn needs_approval_for(&self, who: &Principal, command: &C) -> bool {
         let ends_guardrails = |change: &ChangeRollout| {

@@ -84,17 +84,15 @@ impl Audit {
             .any(|record| action.is_in(record))
     }
 
-    /// Whether an action was accepted at or after a time, or the kept records do not reach back far enough to tell.
-    pub(crate) fn may_have_since(&self, action: AuditAction, since_ms: i64) -> bool {
-        for record in self.kept.iter().rev() {
-            if record.time.is_some_and(|time| unix_ms(&time) < since_ms) {
-                return false;
-            }
-            if action.is_in(record) && record.refused.is_empty() {
-                return true;
-            }
-        }
-        self.kept.front().is_some_and(|oldest| oldest.number > 1)
+    /// When an action was last accepted, in Unix milliseconds. If the kept records do not reach back to it, this is
+    /// the time of the oldest one. `None` if it never was.
+    pub(crate) fn latest_possible_ms(&self, action: AuditAction) -> Option<i64> {
+        let latest = self
+            .kept
+            .iter()
+            .rfind(|record| action.is_in(record) && record.refused.is_empty());
+        let oldest_kept = self.kept.front().filter(|oldest| oldest.number > 1);
+        latest.or(oldest_kept)?.time.as_ref().map(unix_ms)
     }
 
     /// Oldest first, from a number on.

@@ -1,7 +1,6 @@
 //! Change requests as they are stored.
 
 use featureops_proto::internal::flag::{is_plain, serving};
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{ChangeRecord, ImportBase};
 use featureops_proto::v1::change_request::State as Phase;
@@ -14,21 +13,18 @@ use prost::Message as _;
 use prost_types::value::Kind;
 
 use crate::State;
+use crate::replay::levels;
 use crate::state::key;
 use crate::store::{Resource, Stored};
 
-pub const LEVEL: u32 = levels::CHANGE_REQUESTS;
+pub(crate) const LEVEL: u32 = levels::CHANGE_REQUESTS;
 /// The level at which labels void no review, a timed change applies whole, and every way to raise exposure needs approval.
-#[doc(hidden)]
-pub const STRICT_LEVEL: u32 = levels::STRICT_APPROVAL;
+pub(crate) const STRICT_LEVEL: u32 = levels::STRICT_APPROVAL;
 /// The level at which schedules store their intent, imports their project, and members request what they may not do.
-#[doc(hidden)]
-pub const INTENT_LEVEL: u32 = levels::INTENT;
+pub(crate) const INTENT_LEVEL: u32 = levels::INTENT;
 /// The operations of one change, from level 6.
-#[doc(hidden)]
 pub const MAX_OPERATIONS: usize = 2_000;
 /// The changes that are kept. From feature level 7, the environments that require approval keep as many of their own.
-#[doc(hidden)]
 pub const KEPT: usize = 2_000;
 /// The id of an environment's [`ChangePolicy`].
 pub const POLICY: &str = "approval";
@@ -75,7 +71,6 @@ pub(crate) fn change_of(schedule: &str) -> Option<&str> {
 }
 
 /// Whether a schedule, given by its name, ends a change.
-#[doc(hidden)]
 #[must_use]
 pub fn is_end(name: &str) -> bool {
     change_of(part(name, 3)).is_some() && name.ends_with("-end")
@@ -189,14 +184,12 @@ impl State {
     }
 
     /// What the last import left of a flag.
-    #[doc(hidden)]
     #[must_use]
     pub fn import_base(&self, environment: &str, flag: &str) -> Option<ImportBase> {
         self.flag_record(environment, flag)?.import_base.clone()
     }
 
     /// The digest of a segment's last import, and whether it has been changed here since.
-    #[doc(hidden)]
     #[must_use]
     pub fn segment_import(&self, environment: &str, segment: &str) -> Option<(u64, bool)> {
         let record = self.segments.get(&key(environment, segment))?;
@@ -207,7 +200,6 @@ impl State {
     }
 
     /// Of a change's schedules, one that failed to take it back after it had applied.
-    #[doc(hidden)]
     #[must_use]
     pub fn failed_end(&self, schedules: &[String]) -> Option<Schedule> {
         let all = schedules
@@ -286,7 +278,6 @@ impl State {
 }
 
 /// Whether a scheduled change sets nothing but a default, and a rule of the flag gives everyone something else.
-#[doc(hidden)]
 #[must_use]
 pub fn hides_default(change: &featureops_proto::v1::ScheduledChange, flag: &Flag) -> bool {
     let default = change
@@ -304,14 +295,12 @@ pub fn hides_default(change: &featureops_proto::v1::ScheduledChange, flag: &Flag
 
 /// Whether a schedule was applied, but a rule or an experiment keeps users from its default, or it ended an edit whose items
 /// others had changed. Its `reason` says which.
-#[doc(hidden)]
 #[must_use]
 pub fn missed_users(schedule: &Schedule) -> bool {
     schedule.state() == schedule::State::Done && !schedule.reason.is_empty()
 }
 
 /// What happened to a schedule that has [`missed_users`], as the end of a sentence.
-#[doc(hidden)]
 #[must_use]
 pub fn shortfall(schedule: &Schedule) -> &'static str {
     if is_end(&schedule.name) && schedule.intent.is_none() {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{
     ChangeCampaign, ChangeRecord, Entry, ScheduleRecord, SetMetric, change_campaign,
@@ -21,6 +20,7 @@ use crate::experiments::layers::is_held;
 use crate::flags::above;
 use crate::flags::environments::generation;
 use crate::flags::segments::User;
+use crate::replay::levels;
 use crate::state::key;
 
 #[derive(Debug, Default)]
@@ -80,7 +80,6 @@ fn planned_by(command: C) -> Option<Experiment> {
 
 impl State {
     /// The keys of the flags that a resource is, belongs to or decides about. `None`: no team can own one of its kind.
-    #[doc(hidden)]
     #[must_use]
     pub fn flags_of_resource(&self, name: &str) -> Option<BTreeSet<String>> {
         let environment = part(name, 1);
@@ -141,7 +140,6 @@ impl State {
     }
 
     /// The flags whose pending schedules will use a segment, directly or indirectly.
-    #[doc(hidden)]
     pub fn flags_scheduled_with<'s>(
         &'s self,
         environment: &'s str,
@@ -251,7 +249,7 @@ impl State {
 
     /// Nobody uses a layer that does not exist yet, so creating it concerns no team.
     fn is_new_layer(&self, name: &str) -> bool {
-        self.feature_level() >= featureops_proto::internal::levels::REQUESTED_LAYERS
+        self.feature_level() >= crate::replay::levels::REQUESTED_LAYERS
             && !self.layers.contains_key(&key(part(name, 1), part(name, 3)))
     }
 
@@ -471,7 +469,6 @@ impl State {
     }
 
     /// The keys of the flags that a command affects, as far as is known before it applies.
-    #[doc(hidden)]
     #[must_use]
     pub fn flags_of_command(&self, command: &C) -> BTreeSet<String> {
         self.concerns(command).flags

@@ -28,7 +28,6 @@ impl State {
     }
 
     /// Whether the schedule of this name would fail now, because the token behind it has lost its rights.
-    #[doc(hidden)]
     #[must_use]
     pub fn schedule_lacks_rights(&self, name: &str) -> bool {
         Name::parse(name, Collection::Schedules)
@@ -38,7 +37,6 @@ impl State {
     }
 
     /// What depends on the token `id`, which may have been revoked. `key_ids` are those of its secrets.
-    #[doc(hidden)]
     #[must_use]
     pub fn token_dependents(&self, id: &str, key_ids: &[String]) -> Vec<TokenDependent> {
         let is_revoked = self.has_tokens() && !self.tokens.contains_key(id);

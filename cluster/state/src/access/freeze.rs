@@ -4,7 +4,6 @@
 //! ramp stands at its present share until then.
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::timestamp;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
@@ -20,6 +19,7 @@ use crate::effect::Effect;
 use crate::experiments::allocation::BUCKETS;
 use crate::flags::{Change, above};
 use crate::guards::shares;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// The system task in whose name ramps are moved.
@@ -88,7 +88,6 @@ impl State {
     }
 
     /// Whether the command may raise exposure that a freeze or a guardrail's pause holds, whoever gives it.
-    #[doc(hidden)]
     #[must_use]
     pub fn raises_held_exposure(&self, command: &C) -> bool {
         let resource = described(command).1;

@@ -1,6 +1,5 @@
 //! Who may change what: tokens, teams, approvals and autonomy levels, and the audit log of what they did.
 
-#[doc(hidden)]
 pub mod accounts;
 pub(crate) mod approval;
 pub(crate) mod audit;
@@ -9,9 +8,7 @@ pub(crate) mod concerns;
 mod dependents;
 mod freeze;
 pub(crate) mod oversight;
-#[doc(hidden)]
 pub mod teams;
 pub(crate) mod tokens;
-#[doc(hidden)]
 pub mod uses;
 mod widening;

@@ -1,11 +1,12 @@
 //! Autonomy levels and freeze windows. The effective level is the minimum over environment, action class and
 //! flag.
 
-use featureops_proto::internal::{levels, names};
+use featureops_proto::internal::names;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{AutonomyLevel, AutonomyLevels, Oversight};
 
 use crate::State;
+use crate::replay::levels;
 use crate::state::Key;
 
 /// Freeze windows of an environment.

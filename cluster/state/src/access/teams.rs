@@ -1,9 +1,9 @@
 //! Teams: who belongs to them, which flags they own, and what a member who is limited to them may change.
 
 use featureops_proto::check_id;
+use featureops_proto::internal::person;
 use featureops_proto::internal::roles::{is_limited, reaches_all_teams};
 use featureops_proto::internal::token::{LOCAL_ROLES, adds};
-use featureops_proto::internal::{levels, person};
 use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{FlagRecord, Refusal};
@@ -15,11 +15,12 @@ use crate::State;
 use crate::access::changes::part;
 use crate::access::concerns::Concerns;
 use crate::apply::{Context, described, invalid, not_permitted, wrong_state};
+use crate::replay::levels;
 use crate::state::{Key, key};
 use crate::store::{CLUSTER, Change, Resource};
 
 /// The feature level of teams, comments, and audit records that name their flags.
-pub const LEVEL: u32 = levels::TEAMS;
+pub(crate) const LEVEL: u32 = levels::TEAMS;
 /// The feature level from which each of a member's roles has its own teams.
 pub(crate) const ROLE_SCOPE_LEVEL: u32 = levels::ROLE_SCOPES;
 /// Starts a member that stands for a group of the single sign-on.
@@ -253,7 +254,6 @@ impl State {
 
     /// Whether a member's name stands for someone. An address is that of a person whom the console or single sign-on let in.
     #[must_use]
-    #[doc(hidden)]
     pub fn is_named(&self, who: &Principal, name: &str) -> bool {
         match name.strip_prefix(GROUP) {
             Some(group) => self
@@ -266,7 +266,6 @@ impl State {
 
     /// The ids of someone's teams, in order.
     #[must_use]
-    #[doc(hidden)]
     pub fn teams_of(&self, who: &Principal) -> Vec<String> {
         let has = |team: &Team| {
             team.members
@@ -310,7 +309,6 @@ impl State {
     }
 
     /// The team that owns a flag once this author's request has applied. Empty if there is none.
-    #[doc(hidden)]
     #[must_use]
     pub fn team_after_request(&self, author: &Principal, flag: &str) -> String {
         match self.team_of(flag) {
@@ -343,7 +341,6 @@ impl State {
     }
 
     /// Whether someone besides the author has a token that may approve a change to all of these flags.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_approver(&self, author: &Principal, environment: &str, flags: &[&String]) -> bool {
         let may_approve = |who: Principal| {
@@ -383,7 +380,6 @@ impl State {
 
     /// The team of a key, which is empty if it has none. `None`: no environment has the key.
     #[must_use]
-    #[doc(hidden)]
     pub fn team_of(&self, flag: &str) -> Option<&str> {
         self.records_of_key(flag)
             .next()

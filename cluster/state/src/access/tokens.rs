@@ -4,7 +4,6 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::roles::reaches_all_teams;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::principal::Kind;
@@ -13,6 +12,7 @@ use featureops_proto::v1::{EarlierSecret, Principal, Token};
 use featureops_proto::{timestamp, timestamp_if_set, unix_ms};
 
 use crate::State;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// How long what a person scheduled or requested stays valid after their last session has ended.
@@ -29,7 +29,7 @@ pub const SECRET_HASH_BYTES: usize = 32;
 pub const KEY_ID_DIGITS: usize = 16;
 
 /// The feature level from which a token can rotate its secret, and have the role `scan`.
-pub const ROTATION_LEVEL: u32 = levels::TOKEN_ROTATION;
+pub(crate) const ROTATION_LEVEL: u32 = levels::TOKEN_ROTATION;
 
 /// By name.
 pub type Tokens = BTreeMap<String, Arc<TokenRecord>>;
@@ -123,7 +123,6 @@ impl State {
     }
 
     /// Whether someone may ask for a change to a flag, because they view its environment and edit the flag in another.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_request(&self, who: &Principal, (environment, flag): &(String, String)) -> bool {
         let token = self
@@ -152,7 +151,6 @@ impl State {
     }
 
     /// The log time from which on what the principal scheduled is no longer applied. `None`: there is no such time.
-    #[doc(hidden)]
     #[must_use]
     pub fn rights_end_ms(&self, who: &Principal) -> Option<i64> {
         let token = self.tokens.get(&who.id)?.definition.as_ref()?;
@@ -169,7 +167,6 @@ impl State {
     }
 
     /// One record for each secret. A secret from before a rotation appears as a copy of its token that expires earlier.
-    #[doc(hidden)]
     pub fn token_secrets(&self) -> impl Iterator<Item = Cow<'_, TokenRecord>> {
         self.tokens.values().flat_map(|record| {
             let earlier = record.earlier_secrets.iter().map(|secret| {

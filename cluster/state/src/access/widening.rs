@@ -3,7 +3,6 @@
 //! The answer is yes in doubt. It limits what an agent may do in a freeze or a guardrail's pause, and which schedules run in a pause.
 
 use featureops_proto::internal::flag::{FIELDS, copy, fixed_variant, off_variant, serving};
-use featureops_proto::internal::levels;
 use featureops_proto::log::ScheduleRecord;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::schedule::Action;
@@ -14,6 +13,7 @@ use crate::experiments::allocation::BUCKETS;
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::flags::stages;
 use crate::guards::{rollouts, shares};
+use crate::replay::levels;
 use crate::state::Key;
 
 /// The variant that a rollback gives to everyone.

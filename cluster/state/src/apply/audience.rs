@@ -1,6 +1,5 @@
 //! An experiment's audience, which is a last rule on its flag that keeps everyone else on the default variant.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{Refusal, SetFlag, StartExperiment};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -11,6 +10,7 @@ use crate::State;
 use crate::access::changes::part;
 use crate::effect::Effect;
 use crate::flags::MAX_RULES;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// Starts the id of such a rule.

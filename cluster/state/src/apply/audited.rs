@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::{AuditAction, MAX_REASON_CHARS, detail, kept_reason};
-use featureops_proto::internal::{levels, names};
+use featureops_proto::internal::names;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::review_change::Verdict;
@@ -17,6 +17,7 @@ use crate::State;
 use crate::access::changes::part;
 use crate::access::teams::LEVEL;
 use crate::effect::Effect;
+use crate::replay::levels;
 use crate::state::{Before, Key, key};
 
 const MAX_DETAIL_CHARS: usize = 1_000;

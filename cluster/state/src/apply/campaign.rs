@@ -4,7 +4,6 @@
 //! was replaced or overtaken by a person changes nothing.
 
 use featureops_proto::ErrorCode;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::change_campaign::Change as Step;
@@ -26,6 +25,7 @@ use crate::effect::Effect;
 use crate::experiments::DEFAULT_NEW_ARM_CAP;
 use crate::experiments::campaigns::check_variant;
 use crate::flags::{Change, check_etag};
+use crate::replay::levels;
 use crate::state::{Key, key};
 use crate::store::{Resource as _, parse_record_name};
 

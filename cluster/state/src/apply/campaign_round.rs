@@ -1,6 +1,5 @@
 //! A campaign's rounds. Each is an ordinary experiment whose design follows from the campaign, never from the actor.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{CreateExperiment, Refusal};
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::campaign::State as Status;
@@ -22,6 +21,7 @@ use crate::experiments::allocation::BUCKETS;
 use crate::experiments::campaigns::{check_variant, open_round};
 use crate::experiments::optimizer::{Cause, PHASES_LEVEL};
 use crate::flags::Change;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 const MAX_ROUNDS: usize = 100;

@@ -586,7 +586,7 @@ impl State {
         let Some(intent) = new.intent.as_mut().filter(|intent| intent.is_end) else {
             return;
         };
-        if self.feature_level() < featureops_proto::internal::levels::MERGED_LISTS {
+        if self.feature_level() < crate::replay::levels::MERGED_LISTS {
             return;
         }
 

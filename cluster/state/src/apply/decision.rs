@@ -10,7 +10,6 @@
 //! ```
 
 use featureops_proto::internal::audit::detail;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{Done, ExperimentRecord, OwnerRecord, Refusal, SubmitDecision, reply};
 use featureops_proto::v1::Experiment;
@@ -31,6 +30,7 @@ use crate::experiments::optimizer::{Cause, control_floor};
 use crate::experiments::{exclusions, ramps};
 use crate::flags::Change;
 use crate::ledger::strata_digest;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// Minimum log time between automatic decisions on one flag.

@@ -3,7 +3,6 @@
 //! What rests on it stays, and `consequences/reverts.rs` names it.
 
 use featureops_proto::ErrorCode;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
@@ -16,6 +15,7 @@ use crate::effect::Effect;
 use crate::experiments::allocation::{BUCKETS, move_exactly, weights_of};
 use crate::experiments::exclusions;
 use crate::flags::Change;
+use crate::replay::levels;
 use crate::state::Key;
 
 fn stale<T>(decision: &Decision, message: impl Into<String>) -> Result<T, Refusal> {

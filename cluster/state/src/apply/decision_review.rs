@@ -1,7 +1,6 @@
 //! A person approves, rejects or reverts a decision.
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::levels;
 use featureops_proto::log::{Refusal, ResolveDecision, resolve_decision};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::State as Phase;
@@ -16,6 +15,7 @@ use crate::access::oversight::default_levels;
 use crate::effect::Effect;
 use crate::experiments::exclusions;
 use crate::flags::parse;
+use crate::replay::levels;
 use crate::state::Key;
 
 const MAX_NOTE_BYTES: usize = 4_096;

@@ -1,7 +1,6 @@
 //! Closing an experiment's enrollment while its users' windows finish.
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{CloseEnrollment, ExperimentRecord, ExposureFact, Refusal};
 use featureops_proto::timestamp;
@@ -16,6 +15,7 @@ use crate::experiments::duration::{is_under_way, planned_close_ms};
 use crate::experiments::enrollment_close_ms;
 use crate::experiments::optimizer::has_phases;
 use crate::flags::Change;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// Other weights or slots would move enrolled users, or begin a phase that nobody can enter.

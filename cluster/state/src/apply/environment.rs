@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use featureops_proto::internal::{levels, names};
+use featureops_proto::internal::names;
 use featureops_proto::log::{
     Done, EnvironmentRecord, ImportFlags, Imported, Refusal, Reply, SetEnvironment, reply,
 };
@@ -22,6 +22,7 @@ use crate::flags::environments::{
 };
 use crate::flags::prerequisites::Written;
 use crate::flags::{Change, above, check_etag, parse, sticky};
+use crate::replay::levels;
 use crate::state::{Before, Key, MAX_FLAGS, key};
 
 /// A validated import.

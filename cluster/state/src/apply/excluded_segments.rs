@@ -171,7 +171,6 @@ impl State {
     }
 
     /// A segment and those that it names, directly or indirectly.
-    #[doc(hidden)]
     #[must_use]
     pub fn segment_with_parts(&self, environment: &str, segment: &str) -> BTreeSet<String> {
         let mut found = BTreeSet::new();

@@ -1,7 +1,6 @@
 //! Experiments: start, pause, stop.
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::serve_rest;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{
@@ -25,6 +24,7 @@ use crate::experiments::allocation::runs_of;
 use crate::experiments::{ramps, shape_of};
 use crate::flags::{Change, check_etag, parse};
 use crate::ledger::Ledger;
+use crate::replay::levels;
 use crate::state::{Key, MAX_ROUTES, Route, key};
 
 /// Experiments that count a metric, ended ones whose window is open among them.

@@ -25,7 +25,8 @@ impl State {
         let number = self.named_experiment(&c.name)?;
 
         // A harmful variant can be taken out before the flag is resumed.
-        let may_be_tripped = self.feature_level() >= crate::AUTOPILOT_LEVEL && !c.new_users_only;
+        let may_be_tripped = self.feature_level() >= crate::experiments::optimizer::AUTOPILOT_LEVEL
+            && !c.new_users_only;
         let phases = [Phase::Running, Phase::Paused]
             .into_iter()
             .chain(may_be_tripped.then_some(Phase::Tripped));

@@ -4,7 +4,6 @@
 //! leaf's test and the rule's condition. So each leaf becomes one rule, and every user falls into the same one as before.
 
 use featureops_proto::PERSONALIZED_ARM;
-use featureops_proto::internal::levels;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -17,6 +16,7 @@ use crate::State;
 use crate::effect::Effect;
 use crate::experiments::policies::is_contextual;
 use crate::flags::{Change, MAX_RULES};
+use crate::replay::levels;
 use crate::state::Key;
 
 // The limits of `featureops_evaluation`, which the state machine does not depend on. A test compares the two.

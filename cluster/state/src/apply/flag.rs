@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use featureops_proto::Collection;
 use featureops_proto::internal::audit::detail;
-use featureops_proto::internal::levels;
 use featureops_proto::log::{ArchiveFlag, FlagRecord, Refusal, RevertFlag, SetFlag};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::token::Role;
@@ -18,6 +17,7 @@ use crate::State;
 use crate::effect::Effect;
 use crate::flags::prerequisites::Serves;
 use crate::flags::{Change, check_etag, etag, parse, sticky};
+use crate::replay::levels;
 use crate::state::{Before, Key, MAX_FLAGS};
 
 /// Bytes of one encoded definition.

@@ -3,7 +3,6 @@
 //! Every node runs this when a guardrail's decision reaches it through the log.
 //! The flag's autonomy level says whether the decision applies, waits for a person, or is only recorded.
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, OwnerStamp, Refusal};
@@ -24,6 +23,7 @@ use crate::experiments::exclusions;
 use crate::experiments::optimizer::Cause;
 use crate::flags::Change;
 use crate::guards::{GuardPlan, ramps, shares};
+use crate::replay::levels;
 use crate::state::Key;
 
 /// How long the guard pauses traffic increases, in telemetry periods.

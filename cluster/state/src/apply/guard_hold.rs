@@ -2,7 +2,6 @@
 //! and while a proposed rollback waits.
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::levels;
 use featureops_proto::log::FlagRecord;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Guard, GuardAction, GuardProgress, Rule};
@@ -13,6 +12,7 @@ use crate::State;
 use crate::effect::Effect;
 use crate::flags::Change;
 use crate::guards::{EVIDENCE_LEVEL, ramps, shares};
+use crate::replay::levels;
 use crate::state::{Key, key};
 use crate::store::parse_record_name;
 

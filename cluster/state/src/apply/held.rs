@@ -14,7 +14,6 @@
 //! that an agent ends, until a person changes the flag.
 
 use featureops_proto::internal::flag::serving as shown;
-use featureops_proto::internal::levels;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::{Environment, Flag, GuardProgress, Rollout};
@@ -23,6 +22,7 @@ use super::Context;
 use crate::State;
 use crate::flags::above;
 use crate::guards::{EVIDENCE_LEVEL, rollouts};
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 impl State {

@@ -9,7 +9,7 @@
 //! Experiments do not touch one another's ledgers, so a run may be worked off experiment by experiment. With 50 experiments a
 //! metric that is three times as fast as outcome by outcome, because one ledger after the other fits the processor's caches,
 //! and all of them together do not; in the order of the tables it is nearly twice as fast again, because then memory is
-//! asked for many places at once (`ledger/run.rs`; `featureops bench facts`).
+//! asked for many places at once (`ledger/run.rs`; `cargo bench -p simulation --bench product -- facts`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use featureops_proto::Collection;
 use featureops_proto::internal::audit::detail;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::operation::NEW_LAYER_ETAG;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{
@@ -26,6 +25,7 @@ use crate::experiments::layers::{
     holdout_etag, is_held, layer_etag, remembered, share_of, shrunk,
 };
 use crate::flags::{Change, above, check_etag, parse};
+use crate::replay::levels;
 use crate::state::{Before, Key, key};
 
 /// Experiments that a refusal names.
@@ -154,7 +154,11 @@ impl State {
             version: held.as_ref().map_or(0, |held| held.version) + 1,
             position: ctx.position,
             everywhere_ms: match &held {
-                _ if !given.everywhere || self.feature_level() < crate::AUTOPILOT_LEVEL => 0,
+                _ if !given.everywhere
+                    || self.feature_level() < crate::experiments::optimizer::AUTOPILOT_LEVEL =>
+                {
+                    0
+                }
                 Some(held) if before.everywhere => held.everywhere_ms,
                 _ => ctx.now_ms,
             },

@@ -1,14 +1,15 @@
 //! The cluster's feature level, and the record of the latest backup.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{Done, NoteBackup, RaiseLevel, Refusal};
 use featureops_proto::timestamp;
 use featureops_proto::v1::principal;
 
 use super::{Context, Outcome, invalid, not_permitted, wrong_state};
 use crate::State;
-use crate::feature_levels::{behind, is_said};
+use crate::effect::Effect;
+use crate::feature_levels::{ROLLING_LEVEL, behind, is_said};
 use crate::members::MAX_MEMBERS;
+use crate::replay::levels;
 
 /// Bytes of SHA-256.
 const SHA256_BYTES: usize = 32;
@@ -18,9 +19,14 @@ impl State {
         &mut self,
         ctx: &Context,
         c: &RaiseLevel,
+        effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
-        ctx.require_human("raising the feature level")?;
         let level = c.feature_level;
+        let is_automatic = ctx.principal.kind() == principal::Kind::System && level > ROLLING_LEVEL;
+        if !is_automatic {
+            ctx.require_human("raising the feature level")?;
+        }
+
         if !is_said(c) {
             let message = format!("1 to {MAX_MEMBERS}: what each member said it knows");
             return invalid("members", c.members.len(), message);
@@ -59,7 +65,8 @@ impl State {
             });
         }
 
-        let detail = format!("from {} to {level}", self.feature_level());
+        let from_level = self.feature_level();
+        let mut detail = format!("from {from_level} to {level}");
         if !self.stores_exclusions() && level >= levels::EXCLUSIONS {
             self.adopt_removed_arms();
         }
@@ -67,6 +74,10 @@ impl State {
             self.store.drop_unindexed_records();
         }
         self.feature_level = level;
+        if level > ROLLING_LEVEL {
+            detail += &self.migrate(ctx, from_level, &c.lost_guardrails, effects);
+        }
+
         let done = Done {
             version: u64::from(level),
             took_effect: true,
@@ -77,14 +88,6 @@ impl State {
             detail,
             ..Outcome::from(done)
         })
-    }
-
-    /// Whether the cluster has certainly had a feature level since a time. Any later raise makes that uncertain.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn has_had_level_since(&self, level: u32, since_ms: i64) -> bool {
-        let raise = featureops_proto::internal::audit::AuditAction::ClusterRaiseLevel;
-        self.feature_level() >= level && !self.audit.may_have_since(raise, since_ms)
     }
 
     pub(super) fn note_backup(

@@ -68,7 +68,6 @@ impl State {
     }
 
     /// Sets `per_user` on each guardrail of a rollout that starts now.
-    #[doc(hidden)]
     pub fn mark_per_user(&self, environment: &str, rules: &mut [GuardRule]) {
         let is_available =
             self.feature_level() >= PER_USER_LEVEL && self.measurements.len() < MAX_MEASUREMENTS;
@@ -344,7 +343,6 @@ impl State {
     }
 
     /// The environment and the attribute of each measurement that counts accounts instead of users.
-    #[doc(hidden)]
     pub fn measured_attributes(&self) -> impl Iterator<Item = (&str, &str)> {
         self.measurement_records().filter_map(|record| {
             let attribute = record.definition.as_ref()?.unit_attribute.as_str();
@@ -353,7 +351,6 @@ impl State {
     }
 
     /// The metrics per user of the flag's rollout, with their sums. `None` if it has none.
-    #[doc(hidden)]
     #[must_use]
     pub fn measured_users(&self, environment: &str, flag: &str) -> Option<MeasuredUsers> {
         let flag_record = self.flag_record(environment, flag)?;

@@ -1,6 +1,5 @@
 //! A metric whose direction nobody has chosen. A person may choose it later, also while experiments read the metric.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::metric::Direction;
@@ -8,6 +7,7 @@ use featureops_proto::v1::{Guard, GuardRule, GuardSettings, Metric};
 
 use crate::State;
 use crate::guards::rollouts::active;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// Turns the rules that have the metric's old direction, and returns whether there were any.

@@ -29,6 +29,7 @@ mod experiment_metrics;
 mod experiment_model;
 mod external;
 mod flag;
+mod forwarded;
 mod guard;
 mod guard_hold;
 pub(crate) mod held;
@@ -37,14 +38,15 @@ mod ingest;
 mod joining;
 mod layer;
 mod level;
-pub(crate) mod linking;
+pub mod linking;
 mod liveness;
 mod loaded;
-pub(crate) mod measurement;
+pub mod measurement;
 mod members;
 mod metric;
 mod metric_definition;
 mod metric_direction;
+mod migration;
 mod oversight;
 mod owner;
 mod phase;
@@ -520,7 +522,7 @@ impl State {
             C::DeleteEnvironment(c) => self.delete_environment(ctx, c, effects),
             C::NoteRefusal(c) => self.note_refusal(ctx, c, effects),
             C::NoteMembers(c) => self.note_members(ctx, c),
-            C::RaiseLevel(c) => self.raise_level(ctx, c),
+            C::RaiseLevel(c) => self.raise_level(ctx, c, effects),
             C::NoteBackup(c) => self.note_backup(ctx, c),
             C::NoteLiveness(c) => self.note_liveness(ctx, c, effects),
             // These never come here: `apply` took them out.

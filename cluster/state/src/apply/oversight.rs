@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{OversightRecord, Refusal, SetFlagAutonomy, SetOversight};
 use featureops_proto::v1::experiment::State as Phase;
@@ -16,6 +15,7 @@ use crate::effect::Effect;
 use crate::experiments::allocation::{BUCKETS, weights_of};
 use crate::experiments::new_share;
 use crate::flags::{Change, check_etag, etag};
+use crate::replay::levels;
 use crate::state::MAX_OVERSIGHTS;
 
 const CLASSES: [ActionClass; 3] = [

@@ -1,7 +1,6 @@
 //! Assigns experiments to owner nodes. Every assignment raises the epoch, which fences off the previous
 //! owner's commands.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{AssignOwners, ExperimentRecord, OwnerRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::principal;
@@ -10,6 +9,7 @@ use super::{Context, Outcome, limit_reached, not_permitted};
 use crate::State;
 use crate::effect::Effect;
 use crate::members::placement::MAX_ASSIGNMENTS;
+use crate::replay::levels;
 
 impl State {
     /// Whether an owner watches the experiment. One that is paused still serves its variants, so its guardrails must act.

@@ -9,7 +9,7 @@
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
-use featureops_proto::internal::levels;
+use featureops_proto::internal::number;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ChangeRollout, Refusal, SetFlag, StartRollout};
 use featureops_proto::v1::change_rollout_request::Action;
@@ -28,6 +28,7 @@ use crate::experiments::allocation::BUCKETS;
 use crate::flags::Change;
 use crate::guards::rollouts::{active, at_share, next_stage, served_share};
 use crate::guards::{check_rules, rollouts};
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 pub(crate) const MAX_STAGES: usize = 20;
@@ -39,10 +40,6 @@ const MAX_RELEASE_BYTES: usize = 128;
 /// A checked step to the next stage, or to the end if it has no definition.
 pub(super) struct Advance {
     pub definition: Option<Flag>,
-}
-
-fn percent(basis_points: u32) -> String {
-    format!("{}%", f64::from(basis_points) / 100.0)
 }
 
 fn check_plan(rollout: &Rollout) -> Result<(), Refusal> {
@@ -86,7 +83,7 @@ fn check_plan(rollout: &Rollout) -> Result<(), Refusal> {
     let given: Vec<String> = shares
         .into_iter()
         .take(MAX_STAGES + 1)
-        .map(percent)
+        .map(number::share)
         .collect();
 
     invalid("rollout.stages", given.join(", "), problem)
@@ -118,7 +115,7 @@ impl State {
         };
         let message = format!(
             "has a rollout, at {}; see 'featureops rollout status {flag}', or end it with 'featureops rollout cancel {flag}'",
-            percent(rollout.basis_points)
+            number::share(rollout.basis_points)
         );
         wrong_state("flag", flag, message)
     }
@@ -211,7 +208,7 @@ impl State {
         let stages: Vec<String> = given
             .stages
             .iter()
-            .map(|stage| percent(stage.basis_points))
+            .map(|stage| number::share(stage.basis_points))
             .collect();
 
         let detail = format!("{} in stages of {}", given.variant, stages.join(", "));
@@ -499,7 +496,7 @@ impl State {
         if c.basis_points.is_some_and(|seen| seen != before) {
             return wrong(format!(
                 "is at {} by now; look at its rollout again",
-                percent(before)
+                number::share(before)
             ));
         }
 
@@ -557,7 +554,7 @@ impl State {
             }
             Action::Advance => {
                 let step = self.check_advance(&flag)?;
-                let next_share = next_stage(rollout).map(|next| percent(next.basis_points));
+                let next_share = next_stage(rollout).map(|next| number::share(next.basis_points));
                 detail = detail::rollout_advance(next_share.as_deref(), &detail);
                 self.overrule_course(ctx.now_ms, &flag);
                 self.accept_problems(&flag);

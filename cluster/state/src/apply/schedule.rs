@@ -12,7 +12,6 @@
 use std::sync::Arc;
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::levels;
 use featureops_proto::log::{
     ArchiveFlag, CancelSchedule, CreateSchedule, Done, ExecuteSchedule, Refusal, ScheduleRecord,
     SetFlag,
@@ -37,6 +36,7 @@ use crate::flags::schedules::{
     time_ms,
 };
 use crate::flags::{self, check_etag, environments, parse};
+use crate::replay::levels;
 use crate::state::{Before, Key, key};
 
 const HIDDEN_BY_RULE: &str =
@@ -128,7 +128,6 @@ impl State {
     }
 
     /// Whether a pending schedule is meant to give users something, which it cannot while its flag is off.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_launch(&self, name: &str) -> bool {
         self.pending_schedule(name).is_ok_and(|(_, record)| {
@@ -284,7 +283,6 @@ impl State {
     }
 
     /// The names of the schedules that apply in one entry with this one.
-    #[doc(hidden)]
     #[must_use]
     pub fn schedules_together(&self, name: &str) -> Vec<String> {
         let Ok((_, record)) = self.pending_schedule(name) else {

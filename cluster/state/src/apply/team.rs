@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::log::{AssignTeam, Refusal};
 use featureops_proto::v1::Team;
@@ -10,6 +9,7 @@ use featureops_proto::v1::token::Role;
 
 use super::{Context, Outcome, done, invalid, not_found, not_permitted};
 use crate::State;
+use crate::replay::levels;
 use crate::state::{Key, key};
 use crate::store::{CLUSTER, record_name};
 

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{ChangeRecord, Entry, Refusal};
@@ -17,6 +16,7 @@ use super::change::decode;
 use super::{Context, not_permitted};
 use crate::State;
 use crate::access::changes::{INTENT_LEVEL, part};
+use crate::replay::levels;
 use crate::state::key;
 
 pub(super) fn rests_on_approval(record: &ChangeRecord) -> bool {
@@ -74,7 +74,6 @@ impl State {
     }
 
     /// Whether someone lacks the right to a command, but may ask the affected teams for it.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_only_request(&self, who: &Principal, command: &Command) -> bool {
         if self.feature_level() < INTENT_LEVEL || !self.is_limited_in(who, command) {

@@ -18,7 +18,6 @@ use crate::state::{Before, Key, key};
 
 impl State {
     /// Whether a flag's versions of one log position can give users another variant. Replay depends on it.
-    #[doc(hidden)]
     #[must_use]
     pub fn moves_users(&self, environment: &str, flag: &str, position: u64) -> bool {
         let Some(history) = self.flag_history(environment, flag) else {

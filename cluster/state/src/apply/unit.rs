@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::names;
 use featureops_proto::log::{Done, EraseUnit, Refusal, UnitErased};
 use featureops_proto::{ErrorCode, environment_of};
@@ -14,6 +13,7 @@ use super::{Context, Outcome, invalid, not_found, refuse};
 use crate::State;
 use crate::effect::Effect;
 use crate::events::sign_ins::scoped;
+use crate::replay::levels;
 use crate::state::Key;
 
 /// Stands for every environment.

@@ -1,7 +1,6 @@
 //! What a write does to a flag's rollout, its guardrails, and the parts of its definition that the write did not name.
 
 use featureops_proto::internal::flag::{off_variant, on_variant};
-use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::has_idle_prerequisites;
 use featureops_proto::log::{FlagRecord, MetricRecord};
 use featureops_proto::v1::guard_rule::OnMissing;
@@ -15,6 +14,7 @@ use super::reach::Named;
 use super::{Finding, Kind, redrawn};
 use crate::State;
 use crate::guards::{rollouts, shares};
+use crate::replay::levels;
 
 /// `old` is absent for a flag that the write has created.
 pub(super) fn compare(

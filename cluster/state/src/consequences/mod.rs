@@ -70,7 +70,6 @@ pub struct Gap {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GapCause {
     NoAnswer,
-    OlderRelease,
     /// It lost its sample then, by a restart or by catching up from a snapshot.
     Restarted {
         since_ms: i64,
@@ -300,14 +299,12 @@ pub struct Watch {
 
 impl State {
     /// Whether a command is of a kind that can disturb anything.
-    #[doc(hidden)]
     #[must_use]
     pub fn can_disturb(&self, command: &Command) -> bool {
         !Reach::of(self, std::slice::from_ref(command)).is_empty()
     }
 
     /// The environment and key of each flag within the commands' reach that has pending schedules.
-    #[doc(hidden)]
     #[must_use]
     pub fn scheduled_flags_within_reach(&self, commands: &[Command]) -> Vec<(String, String)> {
         if self.schedules.pending() == 0 {
@@ -320,7 +317,6 @@ impl State {
     }
 
     /// Call it before the commands apply.
-    #[doc(hidden)]
     #[must_use]
     pub fn watch(&self, commands: &[Command]) -> Watch {
         self.watch_within(Reach::of(self, commands))
@@ -334,7 +330,6 @@ impl State {
     }
 
     /// What the watched commands have disturbed. Call it on the state that they left.
-    #[doc(hidden)]
     #[must_use]
     pub fn findings(&self, watch: &Watch) -> Findings {
         let Watch { reach, before } = watch;

@@ -52,7 +52,6 @@ impl Recent {
 
 impl State {
     /// What the write at a position disturbed. For a repeated request, it is what the first one did.
-    #[doc(hidden)]
     #[must_use]
     pub fn findings_at(&self, position: u64) -> Findings {
         if self.recent.known_from.is_none_or(|first| position < first) {

@@ -4,10 +4,7 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use featureops_proto::internal::levels;
-
 pub const BATCH_ID_BIT: u64 = 1 << 63;
-pub const BATCH_ID_LEVEL: u32 = levels::BATCH_IDS;
 const MAX_IDS: usize = 1 << 18;
 
 pub const fn is_batch_id(producer: &str, sequence: u64) -> bool {

@@ -3,16 +3,16 @@
 //! Lists and links hold unit hashes, which only nodes can compute. From feature level 9, the node that hashes an id also
 //! computes its client hash. One table maps the first to the second, so a list keeps them when it is copied to another environment.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::LinkFact;
 
 use crate::State;
 use crate::flags::segments::{Shards, Units};
 use crate::hash_table::HashTable;
 use crate::ledger::Ledger;
+use crate::replay::levels;
 
 /// From this feature level on, commands carry client hashes.
-pub const LEVEL: u32 = levels::CLIENT_HASHES;
+pub(crate) const LEVEL: u32 = levels::CLIENT_HASHES;
 /// The most hashes that the clients of one environment receive.
 pub const MAX_SENT: usize = 2_000_000;
 /// The table takes no more ids. A list or an experiment that lacks one is not sent.
@@ -33,14 +33,12 @@ impl ClientHashes {
 }
 
 impl State {
-    #[doc(hidden)]
     #[must_use]
     pub fn client_hashes(&self) -> ClientHashes {
         self.client_hashes.clone()
     }
 
     /// The lists that a flag or a segment of the environment asks about, by the segment's id.
-    #[doc(hidden)]
     #[must_use]
     pub fn used_lists(&self, environment: &str) -> Vec<(String, Shards)> {
         self.environment_segments(environment)

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{
     Batch, ConnectorCheckpoint, Ingested, OutboxEntry, OutboxHeader, Refusal,
@@ -15,6 +14,7 @@ use featureops_proto::v1::Decision;
 use prost::Message as _;
 
 use crate::apply::invalid;
+use crate::replay::levels;
 use crate::state::key;
 use crate::store::{CLUSTER, Change, Resource};
 use crate::{Effect, State};
@@ -90,7 +90,6 @@ impl Outbox {
         self.bytes
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub fn max_bytes(&self) -> u64 {
         self.header.max_bytes

@@ -2,18 +2,17 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{ExportErasure, HistoryPart, Refusal};
 
 use crate::State;
 use crate::apply::limit_reached;
 use crate::events::connectors::WAREHOUSE;
+use crate::replay::levels;
 
 const MAX_ERASURES: usize = 65_536;
 
 impl State {
     /// The erasures that have not reached the exported files, oldest first. `None` if erasures do not reach an export.
-    #[doc(hidden)]
     #[must_use]
     pub fn export_erasures(&self) -> Option<&[ExportErasure]> {
         if self.feature_level() < levels::ERASED_EXPORTS {
@@ -51,7 +50,6 @@ impl State {
     }
 
     /// Notes in a restored state that all of the history's files are in the data folder.
-    #[doc(hidden)]
     pub fn hold_history_locally(&mut self) {
         self.rewrite(|part| HistoryPart {
             root: String::new(),

@@ -2,7 +2,6 @@
 //!
 //! Every acknowledged event is in exactly one of three places: a part's files, the outbox, or a gap.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{
     Batch, GenerationRecord, HistoryCheck, HistoryEntry, HistoryErasure, HistoryHeader,
@@ -12,16 +11,15 @@ use featureops_proto::v1::HistorySettings;
 use prost::Message as _;
 
 use crate::State;
-pub use crate::apply::linking::attribute_id;
 use crate::apply::{invalid, limit_reached};
 use crate::experiments::optimizer::has_phases;
+use crate::replay::levels;
 use crate::store::{CLUSTER, Change, Resource, WhenFull};
 
 /// The feature level of links, metric definitions and the history.
-pub const LEVEL: u32 = levels::HISTORY;
+pub(crate) const LEVEL: u32 = levels::HISTORY;
 /// The feature level from which the history checks its store.
-#[doc(hidden)]
-pub const CHECK_LEVEL: u32 = levels::HISTORY_CHECK;
+pub(crate) const CHECK_LEVEL: u32 = levels::HISTORY_CHECK;
 /// The id of the outbox, and of the settings.
 pub const HISTORY: &str = "history";
 /// The id of the writer's [`HistoryProgress`].
@@ -29,7 +27,6 @@ pub const WRITER: &str = "writer";
 /// The id of the [`HistoryProgress`] that asks for a flush.
 pub const FLUSH: &str = "flush";
 pub const MAX_PARTS: usize = 60_000;
-#[doc(hidden)]
 pub const MAX_RETENTION_DAYS: u32 = 400;
 const DEFAULT_RETENTION_DAYS: u32 = 90;
 const DEFAULT_MAX_BYTES: u64 = 10 << 30;
@@ -177,7 +174,6 @@ impl State {
     }
 
     /// The settings, with the default limits filled in.
-    #[doc(hidden)]
     #[must_use]
     pub fn history_limits(&self) -> HistorySettings {
         let mut settings = self.history_settings();
@@ -198,7 +194,6 @@ impl State {
     }
 
     /// The part with the latest events.
-    #[doc(hidden)]
     #[must_use]
     pub fn history_newest_part(&self) -> Option<HistoryPart> {
         let record = self
@@ -287,7 +282,6 @@ impl State {
     }
 
     /// Notes in a restored state that the history lacks everything from the backup's time to now.
-    #[doc(hidden)]
     pub fn add_restore_gap(&mut self, now_ms: i64) {
         let time_ms = self.log_time_ms();
         let is_recording = self.records_history();

@@ -132,7 +132,6 @@ impl Identities {
     }
 
     /// `None` for an experiment that follows no links.
-    #[doc(hidden)]
     #[must_use]
     pub fn links_version(&self, experiment: u32) -> Option<LinksVersion> {
         self.views.get(&experiment).map(|view| LinksVersion {
@@ -143,7 +142,6 @@ impl Identities {
     }
 
     /// Every id that has a [`Self::linked_arm`], with that arm.
-    #[doc(hidden)]
     pub fn linked_arms(&self, experiment: u32) -> impl Iterator<Item = (u64, u16)> {
         self.views.get(&experiment).into_iter().flat_map(|view| {
             view.identity.links.iter().filter_map(|(id, link)| {

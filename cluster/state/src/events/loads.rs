@@ -1,6 +1,5 @@
 //! What the cluster knows of loads: up to when their events are complete, which load owns a period, and who was erased.
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::ErasedUser;
 use featureops_proto::v1::experiment::State as Phase;
@@ -8,17 +7,16 @@ use featureops_proto::v1::{LoadedEvent, LoadedExperiment, ReplacedPeriod, Replac
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::State;
+use crate::replay::levels;
 use crate::state::key;
 use crate::store::{CLUSTER, Resource, WhenFull};
 
 /// The feature level of loads, and of event ids in the history.
-pub const LEVEL: u32 = levels::LOADS;
+pub(crate) const LEVEL: u32 = levels::LOADS;
 /// The feature level of replacing loads, loaded exposures, and erasures that loads respect.
-#[doc(hidden)]
-pub const REPLACING_LEVEL: u32 = levels::REPLACING_LOADS;
+pub(crate) const REPLACING_LEVEL: u32 = levels::REPLACING_LOADS;
 /// The feature level from which loads record their columns and periods, and loaded experiments follow their rows.
-#[doc(hidden)]
-pub const TABLES_LEVEL: u32 = levels::LOADED_TABLES;
+pub(crate) const TABLES_LEVEL: u32 = levels::LOADED_TABLES;
 
 impl Resource for LoadedExperiment {
     const COLLECTION: &'static str = "loaded-experiments";
@@ -94,21 +92,18 @@ impl Resource for ErasedUser {
 }
 
 /// The id of the [`ReplacedRows`] of an experiment's exposures. An event's is its [`record_id`].
-#[doc(hidden)]
 #[must_use]
 pub fn exposures_id(experiment: &str) -> String {
     format!("x{:016x}", xxh3_64(experiment.as_bytes()))
 }
 
 /// The id of a user's [`ErasedUser`].
-#[doc(hidden)]
 #[must_use]
 pub fn erased_id(user_hash: u64) -> String {
     format!("u{user_hash:016x}")
 }
 
 /// The periods once `new` has taken its time from the others.
-#[doc(hidden)]
 #[must_use]
 pub fn with_period(periods: &[ReplacedPeriod], new: ReplacedPeriod) -> Vec<ReplacedPeriod> {
     let before = periods.iter().map(|period| ReplacedPeriod {
@@ -127,7 +122,6 @@ pub fn with_period(periods: &[ReplacedPeriod], new: ReplacedPeriod) -> Vec<Repla
 }
 
 /// An experiment that has stopped or was tripped, for the exposures that were still under way.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct StoppedExperiment {
@@ -145,7 +139,6 @@ pub struct StoppedExperiment {
 
 impl State {
     /// An environment's experiments whose late events may still arrive. Empty below [`REPLACING_LEVEL`].
-    #[doc(hidden)]
     #[must_use]
     pub fn lately_stopped(&self, environment: &str) -> Vec<StoppedExperiment> {
         if self.feature_level() < REPLACING_LEVEL {
@@ -195,7 +188,6 @@ impl State {
     }
 
     /// The log time of an event's first replacing load.
-    #[doc(hidden)]
     pub fn replaced_since_ms(&self, environment: &str, event: &str) -> Option<i64> {
         self.store
             .get(
@@ -249,7 +241,6 @@ impl State {
     }
 
     /// The log time of a user's last erasure, from [`REPLACING_LEVEL`] on.
-    #[doc(hidden)]
     pub fn erased_ms(&self, environment: &str, user_hash: u64) -> Option<i64> {
         let id = erased_id(user_hash);
         let found = [environment, CLUSTER]

@@ -1,12 +1,12 @@
 //! Metric definitions: their defaults and API view.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::MetricRecord;
 use featureops_proto::v1::Metric;
 use featureops_proto::{Collection, Name};
 
 use crate::State;
 use crate::flags::above;
+use crate::replay::levels;
 use crate::state::key;
 
 /// Attribution window when none is stated.
@@ -28,7 +28,6 @@ impl State {
     }
 
     /// What sentences call a metric: its display name, or else its key.
-    #[doc(hidden)]
     #[must_use]
     pub fn metric_name(&self, environment: &str, key: &str) -> String {
         let name = self
@@ -67,10 +66,8 @@ fn message(record: &MetricRecord) -> Metric {
 }
 
 /// The feature level from which a window may last over 30 days.
-#[doc(hidden)]
-pub const LONG_WINDOW_LEVEL: u32 = levels::LONG_WINDOWS;
+pub(crate) const LONG_WINDOW_LEVEL: u32 = levels::LONG_WINDOWS;
 
-#[doc(hidden)]
 #[must_use]
 pub fn has_long_window(metric: &Metric) -> bool {
     metric.attribution_window_seconds > 30 * 86_400

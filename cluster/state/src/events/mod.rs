@@ -2,13 +2,11 @@
 
 pub(crate) mod batch_ids;
 pub(crate) mod catalog;
-#[doc(hidden)]
 pub mod client_hashes;
 pub mod connectors;
 pub(crate) mod exported;
 pub mod history;
 pub(crate) mod identities;
-#[doc(hidden)]
 pub mod loads;
 pub(crate) mod metrics;
 pub(crate) mod producers;

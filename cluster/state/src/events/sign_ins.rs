@@ -2,12 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{Batch, HistoryIdentity};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::State;
 use crate::hash_table::{Packed, Recent};
+use crate::replay::levels;
 
 /// The first user of recently linked devices.
 pub type Devices = Recent<u64, { 1 << 16 }>;

@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::TelemetrySettings;
 
 use crate::State;
 use crate::apply::invalid;
 use crate::guards::series;
+use crate::replay::levels;
 use crate::store::{AggregateKind, CLUSTER, Change, Merge, Point, Resource};
 
 /// The flag and variant of the totals over all traffic.
@@ -32,7 +32,6 @@ pub const DROPS: [&str; 8] = [
     "details_over_limit",
 ];
 /// The leader's memory for recent traces, unless the settings give another.
-#[doc(hidden)]
 pub const DEFAULT_TRACE_MEMORY_MIB: u32 = 256;
 const MAX_TRACE_MEMORY_MIB: u32 = 65_536;
 const MAX_SEGMENT_ATTRIBUTES: usize = 12;
@@ -154,7 +153,6 @@ impl Resource for TelemetrySettings {
 }
 
 /// The leader's memory for recent traces, in MiB.
-#[doc(hidden)]
 #[must_use]
 pub const fn trace_memory_mib(settings: &TelemetrySettings) -> u32 {
     match settings.trace_memory_mib {
@@ -242,15 +240,6 @@ impl Histogram {
     #[must_use]
     pub fn count(&self) -> f64 {
         self.0.values().sum()
-    }
-
-    /// The number of values in the buckets above that of `value`.
-    #[must_use]
-    pub fn count_above(&self, value: f64) -> f64 {
-        self.0
-            .range(Self::bucket_of(value) + 1..)
-            .map(|(_, count)| count)
-            .sum()
     }
 
     /// The quantile `q` in (0, 1), interpolated within its bucket. `None` without data.

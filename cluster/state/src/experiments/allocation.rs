@@ -38,8 +38,6 @@ pub fn runs_of(weights: &[u32]) -> Vec<Run> {
         .collect()
 }
 
-pub use featureops_proto::initial_weights;
-
 /// The map after moving from `runs` towards `targets` (basis points per arm, summing to 10,000).
 ///
 /// Moves `sum |current - target| / 2` buckets. When that would take more than [`MAX_RUNS`] runs the targets are only
@@ -246,6 +244,8 @@ fn merged(runs: &[Run]) -> Vec<Run> {
 
 #[cfg(test)]
 mod tests {
+    use featureops_proto::initial_weights;
+
     use proptest::prelude::*;
 
     use super::*;

@@ -2,12 +2,12 @@
 //!
 //! The metrics of waiting events are unknown, so a backlog concerns every experiment of the connector's environment.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{ConnectorCheckpoint, ExperimentRecord};
 
 use crate::State;
 use crate::events::connectors::KAFKA_IN;
 use crate::experiments::is_external;
+use crate::replay::levels;
 use crate::store::CLUSTER;
 
 /// A reader that is further behind has a backlog.
@@ -27,7 +27,6 @@ fn has_backlog(checkpoint: &ConnectorCheckpoint, written_ms: i64, now_ms: i64) -
 
 impl State {
     /// Completes the Kafka reader's next checkpoint with its environment and the times of its last backlog.
-    #[doc(hidden)]
     pub fn note_kafka_progress(&self, environment: &str, next: &mut ConnectorCheckpoint) {
         if self.feature_level() < levels::KAFKA_BACKLOG {
             return;
@@ -59,7 +58,6 @@ impl State {
     }
 
     /// The time from which an environment's events may wait in Kafka. `None` if none wait.
-    #[doc(hidden)]
     #[must_use]
     pub fn kafka_backlog_since_ms(&self, environment: &str) -> Option<i64> {
         let (checkpoint, written_ms) = self.kafka_reader(environment)?;
@@ -88,7 +86,6 @@ impl State {
     }
 
     /// Whether an experiment's automatic decisions wait for a relay.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_relay(&self, number: u32) -> bool {
         self.experiments
@@ -97,7 +94,6 @@ impl State {
     }
 
     /// Whether an experiment's automatic decisions wait for events from Kafka.
-    #[doc(hidden)]
     #[must_use]
     pub fn awaits_kafka(&self, number: u32) -> bool {
         self.experiments

@@ -1,6 +1,5 @@
 //! Campaign records, their limits, and the conditions that both the state machine and the campaign actor check.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::FlagRecord;
 use featureops_proto::log::{Refusal, StoredRecord};
 use featureops_proto::v1::campaign::State as Status;
@@ -17,6 +16,7 @@ use prost_types::value::Kind;
 use crate::State;
 use crate::access::oversight::{ActionClass, default_levels};
 use crate::apply::{Context, invalid, not_permitted};
+use crate::replay::levels;
 use crate::state::{Key, key};
 use crate::store::{Change, Resource};
 
@@ -294,7 +294,6 @@ impl State {
     }
 
     /// A hold that ends at a known time, as the words before that time, and the time.
-    #[doc(hidden)]
     #[must_use]
     pub fn timed_campaign_hold(
         &self,

@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use featureops_proto::internal::levels;
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::{Decision, GuardAction};
 use prost::Message;
 
 use crate::State;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// Records kept for a flag.

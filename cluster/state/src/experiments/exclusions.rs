@@ -6,7 +6,6 @@
 //! An exclusion ends in three ways, each of which names the variant: a person gives it traffic, ships it, or reverts the
 //! decision that removed it.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::decision::Status;
@@ -19,6 +18,7 @@ use crate::access::changes::part;
 use crate::apply::wrong_state;
 use crate::experiments::allocation::{BUCKETS, move_exactly, weights_of};
 use crate::experiments::policies::is_balanced;
+use crate::replay::levels;
 
 /// LinUCB's baseline for an excluded variant. No reward is this low, so another variant always has the higher bound.
 const NEVER_BEST: f32 = -1e30;
@@ -260,7 +260,6 @@ impl State {
 
     /// The pins of a change request that gives variants of an experiment traffic, or ships one. With them, a request
     /// that was reviewed before a variant was excluded cannot bring it back.
-    #[doc(hidden)]
     #[must_use]
     pub fn exclusion_pins(&self, operation: &Operation) -> Vec<(String, String)> {
         let (name, weights, shipped) = match operation {

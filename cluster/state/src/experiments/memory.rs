@@ -1,8 +1,8 @@
 //! Imported experiment results, conclusions and uplift reports. The limits are part of the state machine.
 
-use featureops_proto::internal::levels;
 use featureops_proto::v1;
 
+use crate::replay::levels;
 use crate::store::{Resource, WhenFull};
 
 impl Resource for v1::MemoryImport {

@@ -15,7 +15,6 @@ pub(crate) mod memory;
 pub(crate) mod optimizer;
 pub(crate) mod policies;
 pub(crate) mod ramps;
-#[doc(hidden)]
 pub mod results;
 pub(crate) mod shares;
 pub(crate) mod summaries;
@@ -134,7 +133,6 @@ impl State {
     }
 
     /// How many experiments that another system assigned have not been stopped.
-    #[doc(hidden)]
     #[must_use]
     pub fn running_loaded_experiments(&self, environment: &str) -> usize {
         self.unarchived_experiments()

@@ -1,8 +1,8 @@
 //! The experiment rules of feature levels 4 and 5: defaults, cohort boundaries and the conditions for an automatic promotion.
 //!
-//! An experiment keeps the rules it started with, so raising the level never changes how a running one counts.
+//! An experiment counts its users as it did at its start, whatever the level becomes.
 
-use featureops_proto::internal::levels;
+use featureops_proto::internal::rules_versions;
 use featureops_proto::internal::units::{DAY_SECONDS, WEEK_SECONDS};
 use featureops_proto::log::{ExperimentRecord, OptimizerRecord, Refusal};
 use featureops_proto::v1::experiment::Policy;
@@ -16,15 +16,16 @@ use crate::access::oversight::ActionClass;
 use crate::apply::invalid;
 use crate::experiments::allocation::BUCKETS;
 use crate::experiments::duration::{is_closed_early, planned_close_ms};
+use crate::replay::levels;
 use crate::state::{Frozen, key};
 
 /// The feature level that brings these rules.
-pub const LEVEL: u32 = levels::OPTIMIZER;
+pub(crate) const LEVEL: u32 = levels::OPTIMIZER;
 /// The feature level that adds salts, phases and verdicts on complete windows.
-pub const PHASES_LEVEL: u32 = levels::PHASES;
+pub(crate) const PHASES_LEVEL: u32 = levels::PHASES;
 /// The feature level that adds the balanced allocation, durations, and one estimator for all decisions.
-pub const AUTOPILOT_LEVEL: u32 = levels::AUTOPILOT;
-pub(crate) const AUTOPILOT_RULES_VERSION: u32 = levels::AUTOPILOT_RULES;
+pub(crate) const AUTOPILOT_LEVEL: u32 = levels::AUTOPILOT;
+pub(crate) const AUTOPILOT_RULES_VERSION: u32 = rules_versions::AUTOPILOT;
 const DEFAULT_CONTROL_FLOOR: u32 = 500;
 const MIN_CONFIRMATION_MS: i64 = 5_000;
 /// How often an owner that waits only for time looks again.
@@ -48,7 +49,7 @@ pub fn applies(record: &ExperimentRecord) -> bool {
     record
         .definition
         .as_ref()
-        .is_some_and(|definition| definition.rules_version >= levels::OPTIMIZER_RULES)
+        .is_some_and(|definition| definition.rules_version >= rules_versions::OPTIMIZER)
 }
 
 /// Whether the experiment also follows the rules of [`PHASES_LEVEL`].
@@ -56,14 +57,14 @@ pub fn has_phases(record: &ExperimentRecord) -> bool {
     record
         .definition
         .as_ref()
-        .is_some_and(|definition| definition.rules_version >= levels::PHASES_RULES)
+        .is_some_and(|definition| definition.rules_version >= rules_versions::PHASES)
 }
 
 fn has_direct_ships(record: &ExperimentRecord) -> bool {
     record
         .definition
         .as_ref()
-        .is_some_and(|definition| definition.rules_version >= levels::DIRECT_SHIP_RULES)
+        .is_some_and(|definition| definition.rules_version >= rules_versions::DIRECT_SHIP)
 }
 
 /// Whether enrolled users keep their arm when the weights change.
@@ -133,7 +134,7 @@ pub fn phase_start_ms(record: &ExperimentRecord) -> i64 {
 /// The least traffic that a policy leaves on control, in basis points. The default does not bind people.
 #[must_use]
 pub fn control_floor(definition: &Experiment) -> u32 {
-    let bandit = definition.rules_version >= levels::OPTIMIZER_RULES
+    let bandit = definition.rules_version >= rules_versions::OPTIMIZER
         && definition.policy() == Policy::Thompson;
     match definition.control_floor_basis_points {
         0 if bandit && !definition.no_control_floor => DEFAULT_CONTROL_FLOOR,
@@ -239,15 +240,14 @@ impl State {
     }
 
     /// The `rules_version` of an experiment that starts now.
-    #[must_use]
-    pub fn rules_version(&self) -> u32 {
+    fn rules_version(&self) -> u32 {
         match self.feature_level() {
-            levels::YOUNG_USERS.. => levels::YOUNG_USERS_RULES,
-            crate::events::loads::TABLES_LEVEL.. => levels::DIRECT_SHIP_RULES,
+            levels::YOUNG_USERS.. => rules_versions::CURRENT,
+            crate::events::loads::TABLES_LEVEL.. => rules_versions::DIRECT_SHIP,
             AUTOPILOT_LEVEL.. => AUTOPILOT_RULES_VERSION,
-            PHASES_LEVEL.. => levels::PHASES_RULES,
-            LEVEL.. => levels::OPTIMIZER_RULES,
-            _ => levels::FIRST_RULES,
+            PHASES_LEVEL.. => rules_versions::PHASES,
+            LEVEL.. => rules_versions::OPTIMIZER,
+            _ => rules_versions::FIRST,
         }
     }
 

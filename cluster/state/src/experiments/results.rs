@@ -1,7 +1,6 @@
 //! What an experiment's result needs from the replicated state: its source, its tuning, its runs of equal weights, and the sums
 //! that were last read from the history.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::metric::{Aggregation, Direction, Kind, LateRule};
@@ -18,10 +17,11 @@ use crate::experiments::optimizer::{
     follow_up_end_ms, follow_up_limit_seconds, has_phases, schedule,
 };
 use crate::ledger::MAX_MINUTE;
+use crate::replay::levels;
 use crate::store::{Change, Resource};
 
 /// The feature level from which the history judges experiments.
-pub const LEVEL: u32 = levels::HISTORY_RESULTS;
+pub(crate) const LEVEL: u32 = levels::HISTORY_RESULTS;
 const MAX_WEIGHT_RUNS: usize = 48;
 /// Intervals are tuned once so many users have completed their window.
 const TUNING_USERS: u64 = 20;

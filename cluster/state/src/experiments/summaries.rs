@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::levels;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::principal::Kind;
@@ -15,6 +14,7 @@ use featureops_proto::v1::{Experiment, ExperimentConclusion, ExperimentSummary};
 use crate::State;
 use crate::apply::{not_permitted, wrong_state};
 use crate::ledger::view::dimensions;
+use crate::replay::levels;
 use crate::state::{MAX_EXPERIMENTS, key};
 use crate::store::{Change, Resource};
 
@@ -71,7 +71,6 @@ pub struct DueSummary {
 }
 
 /// Who ran an experiment. A name is empty if the audit log does not have it.
-#[doc(hidden)]
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct ExperimentPeople {
@@ -83,7 +82,6 @@ pub struct ExperimentPeople {
 
 impl State {
     /// By experiment id, from the audit log.
-    #[doc(hidden)]
     #[must_use]
     pub fn experiment_people(&self, environment: &str) -> BTreeMap<String, ExperimentPeople> {
         let prefix = format!("environments/{environment}/experiments/");
@@ -113,7 +111,6 @@ impl State {
     }
 
     /// How many of an environment's experiments have ended, and how many of those are shipped. A stop or a revert changes it.
-    #[doc(hidden)]
     #[must_use]
     pub fn ended_and_shipped(&self, environment: &str) -> (usize, usize) {
         let ended = self.experiments.values().filter(|record| {
@@ -130,7 +127,6 @@ impl State {
     }
 
     /// The experiments that have started and have no summary, whether or not they have ended.
-    #[doc(hidden)]
     #[must_use]
     pub fn unsummarized_experiments(&self, environment: &str) -> Vec<Experiment> {
         let lacks_summary = |record: &&ExperimentRecord| {
@@ -147,7 +143,6 @@ impl State {
     }
 
     /// What people wrote about an experiment, if they wrote anything.
-    #[doc(hidden)]
     #[must_use]
     pub fn conclusion(&self, environment: &str, experiment: &str) -> Option<ExperimentConclusion> {
         self.stored(environment, experiment)

@@ -259,7 +259,6 @@ impl State {
     }
 
     /// Whether the experiment is a campaign's round whose last arm is the campaign's holdout.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_holdout_arm(&self, environment: &str, experiment: &str) -> bool {
         self.experiment_record(environment, experiment)

@@ -1,10 +1,10 @@
 //! The names by which people know flags and metrics, beside their keys.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::Flag;
 
 use crate::access::changes::scheduled_flag;
+use crate::replay::levels;
 
 /// The feature level from which flags and metrics have a display name.
 pub(crate) const LEVEL: u32 = levels::DISPLAY_NAMES;

@@ -4,7 +4,6 @@
 //! with two variants for any share, and with more for weights that it has had before. The memory outlasts the rule, so a share
 //! also finds its users again after 0%, 100% or an exclusion.
 
-use featureops_proto::internal::levels;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, Run, Split};
@@ -15,6 +14,7 @@ use super::sticky::split_of;
 use crate::State;
 use crate::experiments::allocation::BUCKETS;
 use crate::guards::{rollouts, shares};
+use crate::replay::levels;
 use crate::state::Key;
 
 /// What one flag remembers. The split that changed longest ago is forgotten first.
@@ -163,7 +163,6 @@ fn with_present(earlier: &[Rule], present: &[Rule]) -> Vec<Rule> {
 }
 
 /// Gives the settled sticky splits of `definition` the buckets that their shares have in `present`, or had in `earlier`.
-#[doc(hidden)]
 pub fn nest_shares(definition: &mut Flag, present: &Flag, earlier: &[Rule], now_ms: i64) {
     let is_new_split = |rule: &Rule| split_of(rule).is_some() && !present.rules.contains(rule);
     if !definition.rules.iter().any(is_new_split) {
@@ -246,7 +245,6 @@ impl State {
     }
 
     /// Recalls hashing for a definition that is promoted. Its log entry is applied as it is written.
-    #[doc(hidden)]
     pub fn recall_promoted_hashing(&self, environment: &str, id: &str, definition: &mut Flag) {
         self.recall_hashing(&crate::state::key(environment, id), definition);
     }

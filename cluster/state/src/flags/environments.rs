@@ -98,7 +98,6 @@ impl State {
     }
 
     /// Whether an environment was deleted, and has not been used since. Its archived flags remain.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_deleted(&self, environment: &str) -> bool {
         self.environments

@@ -83,7 +83,6 @@ impl State {
     }
 
     /// The attribute by which holdouts take an experiment's units. Empty: they take users.
-    #[doc(hidden)]
     #[must_use]
     pub fn holdout_attribute(&self, experiment: u32) -> &str {
         let record = self.experiments.get(&experiment);

@@ -16,7 +16,6 @@ use crate::state::Key;
 
 impl State {
     /// A new rule of the flag gets a higher number than this.
-    #[doc(hidden)]
     #[must_use]
     pub fn highest_rule_number(&self, environment: &str, flag: &str) -> u32 {
         let Some(record) = self.flag_record(environment, flag) else {

@@ -8,7 +8,6 @@ pub(crate) mod environments;
 pub(crate) mod held_variants;
 pub(crate) mod intents;
 pub(crate) mod prerequisites;
-#[doc(hidden)]
 pub mod relays;
 pub(crate) mod schedules;
 pub(crate) mod segments;
@@ -127,7 +126,7 @@ impl State {
         if change != Change::Other(ChangeKind::Reallocate.as_str())
             || self.is_notable_move(ctx, held, decision)
         {
-            let is_told = self.feature_level() >= featureops_proto::internal::levels::CHANGES_TOLD;
+            let is_told = self.feature_level() >= crate::replay::levels::CHANGES_TOLD;
             let history = self.histories.entry(key.clone()).or_insert_with(|| {
                 let (environment, flag) = key.clone();
                 Arc::new(FlagHistoryRecord {
@@ -174,7 +173,7 @@ impl State {
             .get(&experiment)
             .is_some_and(|record| !removed_by(record, decision).is_empty());
 
-        self.feature_level() >= featureops_proto::internal::levels::CHANGES_TOLD
+        self.feature_level() >= crate::replay::levels::CHANGES_TOLD
             && (removes || decision.policy.starts_with("ramp/") || ctx.is_human())
     }
 

@@ -1,6 +1,5 @@
 //! What the cluster keeps about relays, and the other additions to flag delivery at feature level 7.
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::v1::token::Role;
@@ -8,9 +7,10 @@ use featureops_proto::v1::{Condition, Flag, RelayStatus, Segment};
 use prost_types::value::Kind;
 
 use crate::learning::KEYLESS;
+use crate::replay::levels;
 use crate::store::{AggregateKind, Resource, WhenFull};
 
-pub const LEVEL: u32 = levels::RELAYS;
+pub(crate) const LEVEL: u32 = levels::RELAYS;
 /// From this feature level, a silent relay stays listed until it is removed, because it may still serve old rules.
 pub(crate) const LASTING_LEVEL: u32 = levels::LASTING_RELAYS;
 /// The trips that a relay's status names.

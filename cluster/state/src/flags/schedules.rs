@@ -235,7 +235,6 @@ impl State {
     }
 
     /// A flag's pending schedules, in the order in which they run.
-    #[doc(hidden)]
     #[must_use]
     pub fn pending_schedules(&self, environment: &str, flag: &str) -> Vec<Schedule> {
         self.schedules

@@ -352,7 +352,6 @@ impl State {
     }
 
     /// When a change was to end, if that has passed before its start could run.
-    #[doc(hidden)]
     #[must_use]
     pub fn missed_end_ms(&self, environment: &str, schedule: &str) -> Option<i64> {
         let start = self.schedules.get(&key(environment, schedule))?;

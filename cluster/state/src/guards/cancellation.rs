@@ -3,7 +3,6 @@
 //! Edits that others have made meanwhile stay. A cancellation needs no approval, so it never gives the audience more than it had.
 
 use featureops_proto::internal::flag::{copy, fixed_variant};
-use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::{KEPT_RULE_PREFIX, highest_rule_number, new_rule_id};
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::rule::Serve;
@@ -14,6 +13,7 @@ use super::shares;
 use crate::State;
 use crate::flags::MAX_RULES;
 use crate::flags::earlier_splits::{covers, same_audience};
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// The fields besides the rules that a start can change, and that the rollout therefore stores.
@@ -204,7 +204,6 @@ impl State {
     }
 
     /// A flag's definition without the rules that its running rollout and experiment have written.
-    #[doc(hidden)]
     #[must_use]
     pub fn definition_at_rest(&self, environment: &str, flag: &str) -> Option<Flag> {
         let record = self.flag_record(environment, flag)?;

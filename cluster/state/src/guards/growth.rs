@@ -64,7 +64,6 @@ impl State {
     }
 
     /// The arms' shares in the middle of each period, by the rules of that time. Empty for an experiment.
-    #[doc(hidden)]
     #[must_use]
     pub fn guard_share_history(
         &self,
@@ -77,7 +76,6 @@ impl State {
     }
 
     /// The shares of the rollout's variant in the middle of each period, in the rollout's own rule. Empty without a rollout.
-    #[doc(hidden)]
     #[must_use]
     pub fn rollout_share_history(
         &self,
@@ -96,7 +94,6 @@ impl State {
 
     /// The share that a rollout, ramp or schedule is about to give to variants other than control. `None` if none is under
     /// way, and 0 while its next step is far off.
-    #[doc(hidden)]
     #[must_use]
     pub fn guard_next_share(&self, plan: &GuardPlan) -> Option<u32> {
         if let Some(experiment) = self.experiments.get(&plan.experiment) {

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::internal::levels;
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::member::Mark;
@@ -14,6 +13,7 @@ use super::series::{BLOCKS, BY_USER, RANGES, ROUTE_LOGS, ROUTES, SUMS};
 use super::services::{FLAG_READERS, SERVICES};
 use super::settings::{REQUEST_DURATION, REQUEST_ERRORS};
 use crate::State;
+use crate::replay::levels;
 use crate::store::{AggregateKind, Merge};
 
 /// As an environment, flag, service or metric: the loss may concern any.
@@ -550,7 +550,6 @@ impl State {
     }
 
     /// An environment's losses from `since_ms` to `now_ms` that are large enough to leave a guardrail blind.
-    #[doc(hidden)]
     #[must_use]
     pub fn losses(&self, environment: &str, since_ms: i64, now_ms: i64) -> Vec<Lost<'_>> {
         if self.feature_level() < LOSSES.level {
@@ -636,7 +635,6 @@ impl State {
     }
 
     /// The losses that keep a flag's guardrails from judging it now. Each kind comes once, with a guardrail that it affects.
-    #[doc(hidden)]
     #[must_use]
     pub fn blinding_losses<'a>(
         &'a self,

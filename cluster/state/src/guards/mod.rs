@@ -3,26 +3,20 @@
 pub(crate) mod cancellation;
 mod growth;
 mod logic;
-#[doc(hidden)]
 pub mod losses;
-#[doc(hidden)]
 pub mod past_rollouts;
 mod plan;
 pub(crate) mod ramps;
 mod readers;
-#[doc(hidden)]
 pub mod rollouts;
 pub mod rules;
 pub mod series;
-#[doc(hidden)]
 pub mod services;
-#[doc(hidden)]
 pub mod settings;
 mod shape;
 pub mod shares;
 pub mod watches;
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::guard_rule::Source;
@@ -36,12 +30,13 @@ pub(crate) use shape::named;
 
 use crate::State;
 use crate::apply::{invalid, limit_reached, not_found, not_permitted};
+use crate::replay::levels;
 use crate::store::{AggregateKind, Change, Merge, Resource, Stored, WhenFull};
 
 /// The feature level that introduced guarded flags.
-pub const LEVEL: u32 = levels::GUARDED_FLAGS;
+pub(crate) const LEVEL: u32 = levels::GUARDED_FLAGS;
 /// The feature level of evidence without a split, holds that end by themselves, and reserved series.
-pub const EVIDENCE_LEVEL: u32 = levels::GUARD_EVIDENCE;
+pub(crate) const EVIDENCE_LEVEL: u32 = levels::GUARD_EVIDENCE;
 /// The policies whose holds last until their owner releases them, with their feature levels.
 const RELEASING_POLICIES: [(&str, u32); 6] = [
     ("guard/2", EVIDENCE_LEVEL),

@@ -1,6 +1,5 @@
 //! The rollouts that a flag has had, and how they went.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::FlagRecord;
 use featureops_proto::v1::rollout::State as Phase;
 use featureops_proto::v1::{Rollout, Trip};
@@ -9,6 +8,7 @@ use featureops_proto::{timestamp, unix_ms};
 use crate::State;
 use crate::apply::Context;
 use crate::guards::rollouts::active;
+use crate::replay::levels;
 use crate::state::Key;
 
 /// For each flag, besides its present or last one.
@@ -114,7 +114,6 @@ impl State {
     }
 
     /// Every kept rollout of the flags that `is_wanted` accepts, archived flags included.
-    #[doc(hidden)]
     #[must_use]
     pub fn rollout_history(&self, environment: &str, is_wanted: &dyn Fn(&str) -> bool) -> History {
         let start_ms = |rollout: &Rollout| rollout.start_time.as_ref().map_or(0, unix_ms);

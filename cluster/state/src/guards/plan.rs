@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::ExperimentRecord;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment::Policy;
@@ -21,6 +20,7 @@ use crate::experiments::allocation::{BUCKETS, weights_of};
 use crate::experiments::optimizer::AUTOPILOT_RULES_VERSION;
 use crate::flags::above;
 use crate::guards::rollouts::active;
+use crate::replay::levels;
 use crate::state::key;
 use crate::store::Resource as _;
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::names;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::rollout::{Stage, State as Phase};
@@ -14,22 +13,19 @@ use featureops_proto::{check_id, unix_ms};
 
 use crate::State;
 use crate::apply::invalid;
-pub use crate::apply::measurement::{MeasuredGuardrail, MeasuredUsers};
 use crate::experiments::allocation::BUCKETS;
 use crate::guards::shares;
+use crate::replay::levels;
 use crate::state::key;
 
 /// The feature level of rollouts, the gate, and guardrails by route or on a query.
-pub const LEVEL: u32 = levels::ROLLOUTS;
+pub(crate) const LEVEL: u32 = levels::ROLLOUTS;
 /// The feature level of a rollout's course: its second comparison, its deadline, and a rollback that undoes only it.
-#[doc(hidden)]
-pub const COURSE_LEVEL: u32 = levels::ROLLOUT_COURSE;
+pub(crate) const COURSE_LEVEL: u32 = levels::ROLLOUT_COURSE;
 /// The feature level of `guard/5`, of a release's name, and of the day after a rollout.
-#[doc(hidden)]
-pub const RELEASE_LEVEL: u32 = levels::NAMED_RELEASES;
+pub(crate) const RELEASE_LEVEL: u32 = levels::NAMED_RELEASES;
 /// The feature level of `guard/6`, of metrics per user, and of stages that need approval.
-#[doc(hidden)]
-pub const PER_USER_LEVEL: u32 = levels::PER_USER_GUARDS;
+pub(crate) const PER_USER_LEVEL: u32 = levels::PER_USER_GUARDS;
 /// A person is asked about a watch that has taken this many times as long as planned.
 const LONG_WATCH_FACTOR: i64 = 3;
 /// For how long after its completion a rollout's rare routes are watched: a day, with the default period.
@@ -262,7 +258,6 @@ impl State {
     }
 
     /// The flag's last rollout and its guardrails by route, during the day after its completion.
-    #[doc(hidden)]
     #[must_use]
     pub fn day_after_rollout(
         &self,
@@ -277,7 +272,6 @@ impl State {
     }
 
     /// The flags that have an owner: the guarded ones, and those in the day after their rollout.
-    #[doc(hidden)]
     #[must_use]
     pub fn watched_flags(&self) -> BTreeSet<(String, String)> {
         let mut flags = self.guarded_flags();

@@ -49,7 +49,6 @@ pub const RANGES: AggregateKind = AggregateKind {
 };
 /// Spans by service and route, which are further labels: their number, the number with a known user, their weighted count,
 /// sum and sum of squares, then a count and a sum for each group of users.
-#[doc(hidden)]
 pub const ROUTES: AggregateKind = AggregateKind {
     name: "guard-routes",
     level: crate::guards::rollouts::LEVEL,
@@ -61,7 +60,6 @@ pub const ROUTES: AggregateKind = AggregateKind {
 /// The `max_series` of [`ROUTES`] and [`ROUTE_LOGS`] before their present one.
 pub(crate) const EARLIER_ROUTE_SERIES: usize = 10_000;
 /// Requests of users who send a twentieth of a variant's, by environment, flag, variant, group and id.
-#[doc(hidden)]
 pub const LARGE_USERS: AggregateKind = AggregateKind {
     name: "guard-large-users",
     level: crate::guards::rollouts::LEVEL,
@@ -72,7 +70,6 @@ pub const LARGE_USERS: AggregateKind = AggregateKind {
     max_points: 60_000,
 };
 /// Evaluations by environment, flag and variant, while the flag has a rollout.
-#[doc(hidden)]
 pub const EVALUATIONS: AggregateKind = AggregateKind {
     name: "guard-evaluations",
     level: crate::guards::rollouts::RELEASE_LEVEL,
@@ -82,7 +79,6 @@ pub const EVALUATIONS: AggregateKind = AggregateKind {
 };
 /// Latencies of the requests that a split chose, with service and route as further labels: their number, their weighted
 /// count, and the weighted sum and sum of squares of their logarithms.
-#[doc(hidden)]
 pub const ROUTE_LOGS: AggregateKind = AggregateKind {
     name: "guard-route-logs",
     level: crate::guards::rollouts::PER_USER_LEVEL,
@@ -91,21 +87,17 @@ pub const ROUTE_LOGS: AggregateKind = AggregateKind {
 };
 
 /// Traces that lack something, by environment, flag, variant and what they lack: [`NO_SERVER_SPAN`] or [`NO_UNIT`].
-#[doc(hidden)]
 pub const INCOMPLETE_TRACES: AggregateKind = AggregateKind {
     name: "guard-incomplete-traces",
     level: crate::guards::rollouts::PER_USER_LEVEL,
     ..EVALUATIONS
 };
 /// An inner span read the flag, but the request's own span has not arrived.
-#[doc(hidden)]
 pub const NO_SERVER_SPAN: &str = "server-span";
 /// The request lacks the attribute that the rollout splits by.
-#[doc(hidden)]
 pub const NO_UNIT: &str = "unit";
 
 /// The last label of the distinct users that spans name. Those of outcomes are hashed differently.
-#[doc(hidden)]
 pub const FROM_SPANS: &str = "spans";
 /// Forecasts, and how many came true, by environment and tenth of the probability range.
 pub const FORECASTS: AggregateKind = AggregateKind {
@@ -157,7 +149,6 @@ pub fn tail_name(rule: &GuardRule, metric: &str) -> String {
 }
 
 /// The name of the series that groups events by user, for a flag whose own series groups them by account.
-#[doc(hidden)]
 #[must_use]
 pub fn of_members(name: &str) -> String {
     format!("members {name}")
@@ -170,7 +161,6 @@ pub fn untrusted(name: &str) -> String {
 }
 
 /// The name of the series that holds 0, the number of sampled events, and the number that they stand for.
-#[doc(hidden)]
 #[must_use]
 pub fn sampled(name: &str) -> String {
     format!("sampled {name}")

@@ -1,9 +1,8 @@
 //! What is kept of each service's requests for rollouts and incidents, from feature level 7 on.
 
-use featureops_proto::internal::levels;
-
 use crate::events::telemetry::{Histogram, LOGS};
 use crate::guards::rollouts::{COURSE_LEVEL, RELEASE_LEVEL};
+use crate::replay::levels;
 use crate::store::{AggregateKind, Merge};
 
 /// A duration's buckets are half an octave wide, from a millisecond on.
@@ -43,7 +42,6 @@ pub const SERVICE_HISTORY: AggregateKind = AggregateKind {
 };
 /// The first [`SUMS`] columns of [`SERVICES`] by environment, service and route, whether or not the requests read a flag.
 /// All flags share them.
-#[doc(hidden)]
 pub const SERVICE_ROUTES: AggregateKind = AggregateKind {
     name: "telemetry-service-routes",
     level: levels::ALL_ROUTES,
@@ -54,7 +52,6 @@ pub const SERVICE_ROUTES: AggregateKind = AggregateKind {
     ..SERVICES
 };
 /// In [`SERVICE_ROUTES`], a service's routes that had no room of their own.
-#[doc(hidden)]
 pub const MERGED_ROUTES: &str = "(other)";
 /// By environment, flag and service, for a day: the spans that record an evaluation, and those of them that give its reason.
 pub const FLAG_READERS: AggregateKind = AggregateKind {

@@ -1,6 +1,5 @@
 //! Guardrails that are not set on a flag: an environment's defaults and an experiment's. Also a rollout's stored sums.
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::guard_rule::Source;
@@ -16,6 +15,7 @@ use crate::apply::rollout::{MAX_STAGE_SECONDS, MAX_STAGES};
 use crate::apply::{invalid, not_found, not_permitted, wrong_state};
 use crate::experiments::allocation::BUCKETS;
 use crate::guards::rollouts::LEVEL;
+use crate::replay::levels;
 use crate::store::{Change, Resource, WhenFull};
 use featureops_proto::internal::stages::{default_stages, stages_option};
 

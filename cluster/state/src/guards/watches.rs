@@ -48,15 +48,12 @@ pub struct Need {
     /// Each service and route is also summed by itself.
     pub by_route: bool,
     /// The users with a bad request are counted.
-    #[doc(hidden)]
     pub harmed_users: Option<Arc<UserTest>>,
     /// Events are grouped by this attribute, such as an account, and not by user.
-    #[doc(hidden)]
     pub unit_attribute: Option<Arc<str>>,
 }
 
 /// What the test of harmed users needs to know about a guardrail and its flag's split.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub struct UserTest {
@@ -67,8 +64,6 @@ pub struct UserTest {
     pub attribute: String,
     /// When the flag or its shares last changed. Earlier requests do not count.
     pub since_ms: i64,
-    /// Whether the test is that of `guard/7`, which needs less evidence for failures.
-    pub is_prompt: bool,
 }
 
 /// The flags that guard the same events of a metric.
@@ -83,7 +78,6 @@ pub struct Watch {
     pub histogram: bool,
     pub flags: BTreeMap<String, Need>,
     /// The attributes that any of the flags groups events by.
-    #[doc(hidden)]
     pub unit_attributes: BTreeSet<Arc<str>>,
 }
 
@@ -214,7 +208,6 @@ impl Watches {
     }
 
     /// Whether the metric's outcomes are guarded as failures, and not as conversions or attempts.
-    #[doc(hidden)]
     #[must_use]
     pub fn counts_failures(&self, metric: &str) -> bool {
         let mut watches = self
@@ -251,7 +244,6 @@ impl Watches {
 
 impl State {
     /// The attribute that the flag's rollout splits by, or else all of its splits. `None` if they split by user.
-    #[doc(hidden)]
     #[must_use]
     pub fn guard_unit_attribute(&self, plan: &GuardPlan) -> Option<&str> {
         if self.feature_level() < PER_USER_LEVEL || plan.experiment != 0 {
@@ -268,7 +260,6 @@ impl State {
     }
 
     /// `None` unless the guardrail compares the errors or the mean latency of requests, and one split chooses the variants.
-    #[doc(hidden)]
     #[must_use]
     pub fn user_test(&self, plan: &GuardPlan, rule: &GuardRule) -> Option<UserTest> {
         let is_suited = self.feature_level() >= crate::guards::rollouts::RELEASE_LEVEL
@@ -302,7 +293,6 @@ impl State {
             arms: plan.arms.clone(),
             attribute,
             since_ms,
-            is_prompt: self.feature_level() >= featureops_proto::internal::levels::ALL_ROUTES,
         })
     }
 

@@ -2,7 +2,7 @@
 //!
 //! While a snapshot of ten million units is taken, new events touch all parts of the table at once. With
 //! per-shard copies, the first events would wait for nearly everything to be copied (measure with
-//! `featureops bench ledger`).
+//! `cargo bench -p simulation --bench product -- ledger`).
 
 use std::sync::Arc;
 

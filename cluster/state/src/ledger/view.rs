@@ -149,14 +149,7 @@ impl State {
                 .any(|list| list.changed(&[], &[unit]).removed > 0)
     }
 
-    /// Up to `most` flags that have an override for the unit, and so store its key in plain text.
-    #[must_use]
-    pub fn flags_that_force(&self, unit: &str, most: usize) -> Vec<String> {
-        self.flags_that_force_any(&|_, key| key == unit, most)
-    }
-
     /// The flags that have an override for a key that `is_meant` accepts, each with its environment.
-    #[doc(hidden)]
     pub fn flags_that_force_any(
         &self,
         is_meant: &dyn Fn(&str, &str) -> bool,
@@ -187,7 +180,6 @@ impl State {
     }
 
     /// Up to `most` flags and segments with a condition that names the unit, and so stores its key in plain text.
-    #[doc(hidden)]
     #[must_use]
     pub fn definitions_that_name(&self, unit: &str, most: usize) -> Vec<String> {
         use featureops_proto::Collection::{Flags, Segments};

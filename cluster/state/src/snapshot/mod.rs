@@ -27,10 +27,11 @@ pub use stream::{SectionDigest, SectionStream};
 use crate::State;
 use crate::access::audit::Audit;
 use crate::clock::LogClock;
-use crate::feature_levels::{FEATURE_LEVEL, FIRST_FEATURE_LEVEL, check_known};
+use crate::feature_levels::{FEATURE_LEVEL, check_known};
 use crate::flags::prerequisites::links;
 use crate::flags::segments::{Units, hashes_of, links_of_flag};
 use crate::ledger::Held;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// One named part of a snapshot.
@@ -211,12 +212,13 @@ impl State {
             producers_swept: self.producers.swept().to_owned(),
             budgets: self.budgets,
             // Encoded as 0, to match releases that predate feature levels.
-            feature_level: if self.feature_level() == FIRST_FEATURE_LEVEL {
+            feature_level: if self.feature_level() == levels::FIRST {
                 0
             } else {
                 self.feature_level
             },
             restored: self.restored.clone(),
+            upgrade: self.upgrade.clone(),
         }
     }
 
@@ -235,6 +237,7 @@ impl State {
         check_known(header.feature_level, FEATURE_LEVEL).map_err(|why| error("header", &why))?;
         state.feature_level = header.feature_level;
         state.restored = header.restored;
+        state.upgrade = header.upgrade;
         state.backup = optional::<v1::BackupRecord>(sections, "backup")?.pop();
         state.restore_definitions(sections)?;
 

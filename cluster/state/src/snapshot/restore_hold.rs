@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::names;
 use featureops_proto::internal::units::DAY_MS;
-use featureops_proto::internal::{levels, names};
 use featureops_proto::log::{OversightRecord, Refusal};
 use featureops_proto::v1::{FreezeWindow, Oversight, Principal, principal};
 use featureops_proto::{timestamp, unix_ms};
@@ -15,6 +15,7 @@ use crate::State;
 use crate::access::changes::part;
 use crate::access::oversight::MAX_FREEZES;
 use crate::apply::{Context, limit_reached};
+use crate::replay::levels;
 use crate::standing::{Standing, Subject};
 use crate::state::{MAX_OVERSIGHTS, key};
 
@@ -31,7 +32,6 @@ fn covers(window: &FreezeWindow, time_ms: i64) -> bool {
 
 impl State {
     /// The number by which `freeze remove` knows an environment's hold.
-    #[doc(hidden)]
     #[must_use]
     pub fn restore_hold_number(&self, environment: &str) -> Option<usize> {
         let oversight = self.oversight.get(environment)?.definition.as_ref()?;
@@ -41,7 +41,6 @@ impl State {
     }
 
     /// Whether a freeze keeps something from changing what users get at a time.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_held_at(&self, standing: &Standing, time_ms: i64) -> bool {
         let environment = part(&standing.name, 1);
@@ -59,11 +58,10 @@ impl State {
         obeys_freezes && freezes.iter().any(|window| covers(window, time_ms))
     }
 
-    /// Freezes every environment that has a flag, from the backup's time on. Call it after [`State::restore_as`].
+    /// Freezes every environment that has a flag, from the backup's time on. Call it after [`State::restore`].
     ///
     /// # Errors
     /// An environment has no room for a freeze. The state must then be discarded.
-    #[doc(hidden)]
     pub fn hold_automation(&mut self, now_ms: i64) -> Result<(), Refusal> {
         let ctx = Context {
             position: self.position,

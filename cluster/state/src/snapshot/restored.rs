@@ -10,7 +10,6 @@
 //! differently. This is not a log command, so a running cluster cannot be marked as restored.
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::levels;
 use featureops_proto::log::{
     Batch, HistoryCheck, HistoryPart, HistoryProgress, MembersRecord, ReceiptKey, Refusal,
     RestoredRecord, StoredRecord,
@@ -19,7 +18,7 @@ use featureops_proto::v1::{HistorySettings, Principal, Webhook, principal};
 
 use crate::State;
 use crate::apply::{Context, checked_key, invalid};
-use crate::feature_levels::RESTORED_LEVEL;
+use crate::replay::levels;
 use crate::store::Resource;
 
 /// Receipt keys that are valid at once: the new one and the old cluster's.
@@ -79,7 +78,6 @@ impl State {
 
     /// Takes from a restored state all that would reach the original cluster's surroundings: its webhooks, and the history's
     /// store. History files that the backup did not bring count as deleted.
-    #[doc(hidden)]
     pub fn isolate(&mut self) {
         self.store.tables.remove(Webhook::COLLECTION);
 
@@ -137,7 +135,7 @@ impl State {
     /// # Errors
     /// The state has no identity, the new identity is the same, or the key or its id is invalid. Nothing was
     /// changed.
-    pub fn restore_as(&mut self, new: &Restoration) -> Result<(), Refusal> {
+    pub fn restore(&mut self, new: &Restoration) -> Result<(), Refusal> {
         if !self.initialized {
             return invalid(
                 "cluster",
@@ -175,7 +173,7 @@ impl State {
         self.close_accounts();
 
         // Raise it only as far as needed, so that an older backup can roll back an upgrade.
-        self.feature_level = self.feature_level().max(RESTORED_LEVEL);
+        self.feature_level = self.feature_level().max(levels::RESTORED_CLUSTERS);
         let owned: Vec<u32> = self
             .experiments
             .values()

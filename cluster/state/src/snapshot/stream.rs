@@ -55,7 +55,6 @@ impl SectionStream {
     }
 
     /// The approximate total size of all sections, for preallocation.
-    #[doc(hidden)]
     #[must_use]
     pub fn size_hint(&self) -> usize {
         self.size_hint

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::FlagRecord;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -13,6 +12,7 @@ use super::Barrier;
 use crate::State;
 use crate::flags::dependency_graph::MAX_LEVELS;
 use crate::flags::earlier_splits::implies;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 impl State {
@@ -172,7 +172,6 @@ impl State {
     }
 
     /// Whether the other flag's definition leaves no way to serve a wanted variant, apart from overrides.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_never_met(&self, environment: &str, wanted: &Prerequisite) -> bool {
         self.never_serves(environment, wanted, None, &mut BTreeSet::new())

@@ -304,7 +304,6 @@ struct CampaignHead {
 
 impl State {
     /// What is under way on one flag, apart from change requests.
-    #[doc(hidden)]
     #[must_use]
     pub fn flag_standings(&self, environment: &str, flag: &str) -> Vec<Standing> {
         let Some(record) = self.flag_record(environment, flag) else {
@@ -317,7 +316,6 @@ impl State {
     }
 
     /// Everything that is under way in an environment.
-    #[doc(hidden)]
     #[must_use]
     pub fn standings(&self, environment: &str) -> Vec<Standing> {
         let mut all = self.freeze_standings(environment);

@@ -35,7 +35,6 @@ fn is_pending(stored: &[u8]) -> bool {
 
 impl State {
     /// The environment's change requests that wait for approval, oldest first.
-    #[doc(hidden)]
     #[must_use]
     pub fn request_standings(&self, environment: &str) -> Vec<Standing> {
         let table = self.store.tables.get(ChangeRecord::COLLECTION).into_iter();

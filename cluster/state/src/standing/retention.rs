@@ -82,7 +82,6 @@ fn table_arrival_ms(replaced: Option<ReplacedRows>, span: std::ops::Range<i64>) 
 impl State {
     /// Whatever arrived before this time does not concern an experiment that another system assigned, as far as it reads
     /// these events. Loads bring its rows long after their own times, and may bring them again.
-    #[doc(hidden)]
     #[must_use]
     pub fn loaded_rows_since_ms(&self, number: u32, events: &[&str]) -> Option<i64> {
         let record = self
@@ -278,7 +277,6 @@ impl State {
     }
 
     /// The experiments of all environments for which the history's retention does not suffice, each with only that reason.
-    #[doc(hidden)]
     #[must_use]
     pub fn retention_standings(&self) -> Vec<Standing> {
         self.unarchived_experiments()
@@ -288,7 +286,6 @@ impl State {
     }
 
     /// An experiment with only its reasons about the history.
-    #[doc(hidden)]
     #[must_use]
     pub fn history_standing(&self, environment: &str, experiment: &str) -> Option<Standing> {
         let mut standing =
@@ -299,7 +296,6 @@ impl State {
 
     /// Adds a reason to each experiment whose first files the history's size limit is about to delete.
     /// It reads the list of all files, which is too costly for the standings of an ordinary write.
-    #[doc(hidden)]
     pub fn add_size_reasons<'a>(&self, standings: impl Iterator<Item = &'a mut Standing>) {
         let max_bytes = self.history_limits().max_bytes;
         let files = std::cell::LazyCell::new(|| {

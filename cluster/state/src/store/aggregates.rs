@@ -8,7 +8,6 @@ use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
 use featureops_proto::ErrorCode;
-use featureops_proto::internal::levels;
 use featureops_proto::log::{AddAggregates, AggregatePoint, BatchReply, Done, Refusal};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
@@ -19,6 +18,7 @@ use crate::State;
 use crate::apply::{Context, Outcome, done, invalid, refuse};
 use crate::events::producers::Admission;
 use crate::learning::FREQUENT_KEYS;
+use crate::replay::levels;
 
 /// Maximum number of points in one command.
 pub const MAX_BATCH_POINTS: usize = 2_048;
@@ -61,7 +61,6 @@ impl AggregateKind {
     }
 
     /// The `max_series` that holds at a feature level.
-    #[doc(hidden)]
     #[inline]
     #[must_use]
     pub fn max_series_at(&self, level: u32) -> usize {
@@ -401,7 +400,6 @@ impl State {
     }
 
     /// How many periods as large as the recent ones fit into a kind's `max_points`. `None` without any.
-    #[doc(hidden)]
     #[must_use]
     pub fn periods_with_room(&self, kind: &AggregateKind) -> Option<usize> {
         let recent = self.store.aggregates.get(kind.name)?.values().rev().take(5);

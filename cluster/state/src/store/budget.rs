@@ -4,7 +4,6 @@
 //! never dropped. New ones are refused once records and blobs take half of the budget.
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::levels;
 use featureops_proto::log::Refusal;
 
 use super::AggregateKind;
@@ -12,9 +11,10 @@ use super::kinds::AGGREGATES;
 use crate::State;
 use crate::apply::{Context, limit_reached};
 use crate::effect::Effect;
+use crate::replay::levels;
 
 /// The feature level from which the budget holds, and the audit log says what a record's write changed.
-pub const BUDGET_LEVEL: u32 = levels::STORE_BUDGET;
+pub(crate) const BUDGET_LEVEL: u32 = levels::STORE_BUDGET;
 /// Bytes for a point's allocation and its index entry. Periods share their labels.
 const POINT_OVERHEAD: usize = 72;
 /// Telemetry periods that are never dropped, so that guardrails keep their window.

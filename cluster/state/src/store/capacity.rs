@@ -6,7 +6,6 @@ use crate::store::kinds::RECORDS;
 
 impl State {
     /// The name, size and limit of each collection that refuses a new member at its limit.
-    #[doc(hidden)]
     #[must_use]
     pub fn capacities(&self) -> Vec<(&'static str, u64, u64)> {
         let counts = [

@@ -24,7 +24,6 @@ use std::sync::Arc;
 pub use aggregates::{AggregateKind, MAX_BATCH_POINTS, MAX_LABEL_BYTES, Merge, Point};
 pub use blobs::{MAX_BLOB_BYTES, blob_digest, put_blob};
 pub use budget::StoreUsage;
-use featureops_proto::internal::levels;
 use featureops_proto::log::StoredBlob;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::v1::principal::Kind;
@@ -35,10 +34,11 @@ pub use resource::{
     put_record, record_name,
 };
 
+use crate::replay::levels;
 use crate::{Command, State};
 
 /// The feature level that introduced generic storage.
-pub const STORE_LEVEL: u32 = levels::STORE;
+pub(crate) const STORE_LEVEL: u32 = levels::STORE;
 
 /// All records, blobs and aggregates.
 #[derive(Debug, Clone, Default)]

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_proto::ErrorCode;
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{DeleteRecord, PutRecord, Refusal, StoredRecord};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -16,6 +15,7 @@ use super::resource::{ABSENT, Change, RecordKind, Resource, Stored, WhenFull, sp
 use crate::State;
 use crate::apply::{Context, Outcome, done, invalid, limit_reached, not_found, refuse};
 use crate::flags::{above, check_etag};
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// Records of one collection that one tick may expire.
@@ -46,6 +46,14 @@ fn place_of(record: &StoredRecord) -> (u64, u64) {
 }
 
 impl Table {
+    /// The keys of the records that a level below 10 left out of the index, and so out of lists and snapshots.
+    fn unindexed(&self) -> impl Iterator<Item = &Key> {
+        self.by_key
+            .iter()
+            .filter(|(_, record)| !self.by_position.contains_key(&place_of(record)))
+            .map(|(id, _)| id)
+    }
+
     /// Least recently written first.
     pub fn oldest_first(&self) -> impl Iterator<Item = &StoredRecord> {
         self.by_position.values().map(AsRef::as_ref)
@@ -124,19 +132,15 @@ impl Store {
         counts
     }
 
-    /// Drops the records that an earlier feature level left out of the index, and so out of lists and snapshots.
+    pub(crate) fn unindexed(&self, collection: &str) -> impl Iterator<Item = &Key> {
+        let table = self.tables.get(collection);
+        table.into_iter().flat_map(|table| table.unindexed())
+    }
+
     /// They cannot be indexed instead, because a node that has started from a snapshot no longer has them.
     pub(crate) fn drop_unindexed_records(&mut self) {
         for table in self.tables.values_mut() {
-            let is_unindexed =
-                |record: &StoredRecord| !table.by_position.contains_key(&place_of(record));
-            let unindexed: Vec<Key> = table
-                .by_key
-                .iter()
-                .filter(|(_, record)| is_unindexed(record))
-                .map(|(id, _)| id.clone())
-                .collect();
-
+            let unindexed: Vec<Key> = table.unindexed().cloned().collect();
             for id in &unindexed {
                 Arc::make_mut(table).remove(id);
             }
@@ -392,7 +396,6 @@ impl State {
     }
 
     /// Every action that a write of a stored record can have in the audit log.
-    #[doc(hidden)]
     pub fn record_actions() -> impl Iterator<Item = String> {
         let kinds = super::kinds::RECORDS.iter();
         kinds.flat_map(|kind| ["set", "remove"].map(|verb| format!("{}.{verb}", kind.audit_name)))

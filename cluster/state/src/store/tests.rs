@@ -159,7 +159,6 @@ fn storage_needs_its_feature_level() {
         blob,
         latencies(1, &[]),
     ] {
-        assert!(state.check_feature_level_of(&command).is_err());
         assert_eq!(apply(state, command), Err(ErrorCode::FeatureLevelTooLow));
     }
 }

@@ -100,7 +100,7 @@ fn changed(good: &[u8], changes: &[(Index, u8)], cut: Index) -> Vec<u8> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, cases: 1_024, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { failure_persistence: None, cases: featureops_testkit::count(256, 1_024), ..ProptestConfig::default() })]
 
     #[test]
     fn arbitrary_bytes_never_panic(entry in vec(any::<u8>(), 0..200), name in any::<Index>(), empty: bool) {

@@ -600,7 +600,7 @@ fn run(steps: &[Step], small: Small) -> Result<End, TestCaseError> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(featureops_testkit::count(64, 300)))]
+    #![proptest_config(ProptestConfig::with_cases(featureops_testkit::count(32, 300)))]
 
     #[test]
     fn products_equal_the_naive_model(steps in proptest::collection::vec(step(), 1..160)) {

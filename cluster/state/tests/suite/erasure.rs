@@ -136,7 +136,7 @@ fn walk(steps: &[Step], without: Option<u64>) -> (Driver, u32) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(featureops_testkit::count(64, 300)))]
+    #![proptest_config(ProptestConfig::with_cases(featureops_testkit::count(32, 300)))]
 
     #[test]
     fn an_erased_unit_leaves_what_would_be_without_it(

@@ -24,6 +24,7 @@ fn raise(feature_level: u32, levels: &[(u64, u32)]) -> entry::Command {
     entry::Command::RaiseLevel(RaiseLevel {
         feature_level,
         members: said(levels),
+        lost_guardrails: Vec::new(),
     })
 }
 
@@ -293,13 +294,13 @@ fn a_restored_state_keeps_what_was_counted_and_ends_what_acts() {
             ..new.clone()
         },
     ] {
-        restored.restore_as(&wrong).unwrap_err();
+        restored.restore(&wrong).unwrap_err();
         assert_eq!(restored.digest(), digest, "what is refused changes nothing");
     }
 
-    State::new().restore_as(&new).unwrap_err();
+    State::new().restore(&new).unwrap_err();
 
-    restored.restore_as(&new).unwrap();
+    restored.restore(&new).unwrap();
     restored.check().unwrap();
     let was = driver.state.running_experiments();
     let is = restored.running_experiments();

@@ -4,6 +4,7 @@ mod bypasses;
 mod holds;
 mod losses;
 mod pauses;
+mod upgrade;
 
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::resolve_decision::Resolution;

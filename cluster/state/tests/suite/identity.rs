@@ -1,11 +1,11 @@
 //! Links, message ids and the history's buffer under random traffic.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self, ExposureFact, LinkFact, OutcomeFact};
 use featureops_proto::v1::{HistorySettings, Verdict};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
+use featureops_state::replay::levels;
 use featureops_state::store::{CLUSTER, put_record};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 

@@ -556,7 +556,7 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 48, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: featureops_testkit::count(16, 48), ..ProptestConfig::default() })]
 
     /// Whatever starts, ends, grows and shrinks: no slot has two owners, and none changes hands while its owner keeps it.
     #[test]

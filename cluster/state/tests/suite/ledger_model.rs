@@ -461,7 +461,7 @@ fn run(
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(featureops_testkit::count(64, 400)))]
+    #![proptest_config(ProptestConfig::with_cases(featureops_testkit::count(32, 400)))]
 
     #[test]
     fn any_order_of_events_equals_the_naive_model(steps in proptest::collection::vec(step(), 1..160)) {

@@ -48,6 +48,7 @@ mod persons;
 mod policies;
 mod prerequisites;
 mod ramps;
+mod recorded_logs;
 mod sample;
 mod schedules;
 mod segments;

@@ -1,12 +1,12 @@
 //! Stepped ramps in the state machine: one step at a time, none before its time, none that takes an approval without one.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::{self, AutonomyLevel, Experiment, RampStep};
 use featureops_state::State;
+use featureops_state::replay::levels;
 
 use crate::driver::{Driver, agent, done, human, refusal};
 

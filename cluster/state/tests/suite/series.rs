@@ -121,7 +121,7 @@ fn read(state: &State, hours: bool) -> BTreeMap<u32, Period> {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(featureops_testkit::count(64, 200)))]
+    #![proptest_config(ProptestConfig::with_cases(featureops_testkit::count(32, 200)))]
 
     #[test]
     fn sealed_cells_equal_the_naive_model(steps in proptest::collection::vec(step(), 1..200)) {

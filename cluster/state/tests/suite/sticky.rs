@@ -1,8 +1,8 @@
 //! Sticky splits: a variant that grows loses no unit, however often the rule is written.
 
-use featureops_proto::internal::levels;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{Flag, Rule, Run, Split, ValueType, WeightedVariant, rule};
+use featureops_state::replay::levels;
 use proptest::prelude::*;
 use prost_types::Value;
 use prost_types::value::Kind;
@@ -250,7 +250,7 @@ fn the_latest_splits_return_when_older_ones_are_forgotten() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: featureops_testkit::count(12, 32), ..ProptestConfig::default() })]
 
     /// Whatever map the upgrade finds, a smaller share is from then on part of every larger one.
     #[test]
@@ -307,7 +307,7 @@ proptest! {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 64, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: featureops_testkit::count(24, 64), ..ProptestConfig::default() })]
 
     /// One variant grows at the expense of another, again and again: exactly the difference moves, only from the donor.
     #[test]

@@ -1,20 +1,18 @@
 //! The same report of a running experiment: its effects come from a node's ledger; the tests and the page are a file's.
 
 use featureops_decision::analysis::bayes::Prior;
-use featureops_decision::analysis::running::Comparison;
+use featureops_decision::analysis::comparison::Comparison;
+use featureops_decision::finding::Finding;
 use featureops_decision::hygiene;
-pub use featureops_decision::hygiene::Finding;
 use featureops_proto::internal::words::FindingId;
 
-pub use super::{Guard, Line};
-use super::{guard, many_tests, power};
+use super::{Line, guard, many_tests, power};
 use crate::hygiene::{few_units, of_method};
 use crate::lift::{Variances, bounded_below, reconcile};
-pub use crate::metrics::{Kind, Metric};
-pub use crate::report::Report;
-pub use crate::tester::{Scaled, Tester};
-use crate::verdict::decide_with;
-pub use crate::verdict::{Automatic, Sentence, Verdict};
+use crate::metrics::Metric;
+use crate::report::Report;
+use crate::tester::Tester;
+use crate::verdict::decide;
 use crate::words::p_text;
 use crate::{InputError, Method, Options};
 
@@ -67,35 +65,14 @@ pub struct Seen {
     pub over: bool,
 }
 
-/// The report.
-///
-/// # Errors
-/// Options that make no test.
-pub fn report<'a>(seen: &'a Seen, question: &Question) -> Result<Report<'a>, InputError> {
-    report_with_bounds(seen, question, |metric| metric.kind == Kind::Proportion)
-}
-
 /// The report, given which metrics have no negative values. Their intervals end at -100%.
 ///
 /// # Errors
 /// Options that make no test.
-pub fn report_with_bounds<'a>(
+pub fn report<'a>(
     seen: &'a Seen,
     question: &Question,
     non_negative: impl Fn(&Metric) -> bool,
-) -> Result<Report<'a>, InputError> {
-    report_following(seen, question, &non_negative, None)
-}
-
-/// As [`report_with_bounds`], with the verdict that the experiment's automatic decisions follow, if it has one.
-///
-/// # Errors
-/// Options that make no test.
-pub fn report_following<'a>(
-    seen: &'a Seen,
-    question: &Question,
-    non_negative: &dyn Fn(&Metric) -> bool,
-    automatic: Option<Automatic<'_>>,
 ) -> Result<Report<'a>, InputError> {
     let args = question.args();
     let tester = Tester::of(&args)?;
@@ -177,7 +154,7 @@ pub fn report_following<'a>(
     };
 
     report.hygiene = findings(&seen.hygiene, &report);
-    report.verdicts = decide_with(&report, &tester, automatic);
+    report.verdicts = decide(&report, &tester);
     Ok(report)
 }
 

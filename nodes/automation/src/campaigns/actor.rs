@@ -12,8 +12,8 @@ use featureops_actors::supervisor::{self, FlagKey, Task, TaskSet};
 use featureops_core::replication::freshness;
 use featureops_core::store;
 use featureops_decision::campaign::{self, Plan, Step};
+use featureops_proto::internal::names;
 use featureops_proto::internal::value::number_of;
-use featureops_proto::internal::{levels, names};
 use featureops_proto::log::change_campaign::{Change, Empty};
 use featureops_proto::v1::{
     self, Campaign, CampaignVariant, GenerateVariationsRequest, VariationBrief,
@@ -87,7 +87,6 @@ pub(crate) fn task(automation: &Arc<Automation>) -> Task {
 /// The lowest and the highest price that a campaign generates. `None` if the flag's original value is no number.
 ///
 /// The default range refers to the original price. Around each new champion it would drift without limit.
-#[doc(hidden)]
 #[must_use]
 pub fn price_bounds(
     campaign: &Campaign,
@@ -122,7 +121,6 @@ pub async fn generate(
 }
 
 /// Like [`generate`], with what the generator said about the variants.
-#[doc(hidden)]
 pub async fn generate_with_notes(
     automation: &Arc<Automation>,
     environment: &str,
@@ -170,20 +168,12 @@ pub async fn generate_with_notes(
     let v1::VariationSet {
         variations, notes, ..
     } = Box::pin(crate::memory::variations::generate(automation, request)).await?;
-    let keeps_origins = automation
-        .replica
-        .read(featureops_state::State::feature_level)
-        >= levels::VARIANT_ORIGINS;
     let variants = variations.into_iter().map(|made| CampaignVariant {
         variant: made.variant,
         value: made.value,
         generated: true,
         rationale: made.rationale,
-        based_on: if keeps_origins {
-            made.based_on
-        } else {
-            String::new()
-        },
+        based_on: made.based_on,
     });
 
     Ok((

@@ -8,8 +8,10 @@ use std::sync::atomic::Ordering::Relaxed;
 use featureops_actors::learner::{Failure, Fit, Subject};
 use featureops_core::{Core, store};
 use featureops_detection::Error;
-use featureops_guard::policy::{HISTORY_PERIODS, HORIZON, season};
-use featureops_guard::{ALL_TRAFFIC, text};
+use featureops_guard::ALL_TRAFFIC;
+use featureops_guard::checks::seasonal::{HISTORY_PERIODS, season};
+use featureops_guard::data::periods::HORIZON;
+use featureops_guard::report::names;
 use featureops_lstm::{MIN_POINTS, Model, Trained};
 use featureops_proto::v1::{GuardBaseline, GuardModel, GuardRule};
 use featureops_state::State;
@@ -30,7 +32,7 @@ const RETRAIN_PERIODS: i64 = 720;
 
 /// Flags with the same guardrail share its history and model.
 pub fn series_id(rule: &GuardRule, period_ms: i64) -> String {
-    record_id(&format!("{} {}", rule.source, text::rule(rule)), period_ms)
+    record_id(&format!("{} {}", rule.source, names::rule(rule)), period_ms)
 }
 
 fn history(state: &State, environment: &str, id: &str) -> BTreeMap<i64, f64> {

@@ -3,7 +3,6 @@
 use featureops_core::Core;
 use featureops_guard::protect;
 use featureops_guard::totals::day_after::{self, WINDOW_PERIODS};
-use featureops_guard::versions::Policy;
 use featureops_proto::v1::{Decision, GuardInputs, GuardStage, OnHarm, RolloutBaseline};
 use featureops_state::guards::GuardPlan;
 
@@ -58,8 +57,6 @@ pub fn proposal(
     };
 
     let inputs = GuardInputs {
-        // These rules have not changed since, and a cluster at feature level 8 must be able to replay them.
-        version: Policy::GUARD_5.version,
         log_time_ms: window.now_ms,
         period_ms: window.period_ms,
         arms: plan.arms.clone(),

@@ -7,10 +7,11 @@ use std::ops::RangeInclusive;
 
 use featureops_core::Core;
 use featureops_core::request::named_decision;
+use featureops_guard::data::periods::HORIZON;
 use featureops_guard::diagnosis::{self, FlagEvidence};
-use featureops_guard::policy::HORIZON;
+use featureops_guard::report::{incident_summary, plain_readings as wording};
 use featureops_guard::suspects::rank_guardrail_first;
-use featureops_guard::{ALL_TRAFFIC, Measured, quantile_of, routes, text, wording};
+use featureops_guard::{ALL_TRAFFIC, Measured, quantile_of, routes};
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::incident::Recovery;
 use featureops_proto::v1::{
@@ -592,6 +593,6 @@ pub fn analyzed(core: &Core, environment: &str, mut incident: Incident) -> Incid
         }
     }
 
-    text::describe(&mut incident);
+    incident_summary::describe(&mut incident);
     incident
 }

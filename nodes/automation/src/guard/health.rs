@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::{Core, store};
-use featureops_guard::policy::HORIZON;
+use featureops_guard::data::periods::HORIZON;
 use featureops_guard::protect::is_blind;
 use featureops_guard::{ALL_TRAFFIC, suggest};
 use featureops_proto::v1::guard_coverage::Problem;
@@ -37,7 +37,10 @@ pub const fn state_name(problem: Problem) -> &'static str {
 /// The first of a flag's problems as text.
 #[must_use]
 pub fn summary(health: &GuardHealth) -> Option<String> {
-    health.problems.first().map(featureops_guard::text::problem)
+    health
+        .problems
+        .first()
+        .map(featureops_guard::report::reasons::problem)
 }
 
 /// As [`summary`], with the metric's display name.
@@ -47,7 +50,7 @@ pub(crate) fn named_summary(
     health: &GuardHealth,
 ) -> Option<String> {
     let named = super::names::Names::new(state, environment).problem(health.problems.first()?);
-    Some(featureops_guard::text::problem(&named))
+    Some(featureops_guard::report::reasons::problem(&named))
 }
 
 /// The id of the user whom a problem is about, while spans still carry it. It is never stored with the problem.
@@ -126,7 +129,6 @@ pub fn dropped_telemetry(state: &State, environment: &str) -> Option<String> {
 }
 
 /// A loss's cause, whose data it concerns, and its fix.
-#[doc(hidden)]
 #[must_use]
 pub fn loss_text(lost: &Lost<'_>) -> String {
     let description = lost.loss.describe();
@@ -175,7 +177,6 @@ pub(super) fn add_losses(state: &State, plan: &GuardPlan, inputs: &mut GuardInpu
 }
 
 /// Whether the flag's guardrails lack data that were sent, so that nothing may say that they found no harm.
-#[doc(hidden)]
 #[must_use]
 pub fn has_lost(all: &[GuardCoverage]) -> bool {
     all.iter()
@@ -284,7 +285,9 @@ pub(super) fn commands(state: &State, plan: &GuardPlan, coverage: &GuardCoverage
         return Vec::new();
     };
     let flag = &plan.flag;
-    let command = |words: &str| featureops_guard::wording::command_line(&plan.environment, words);
+    let command = |words: &str| {
+        featureops_guard::report::plain_readings::command_line(&plan.environment, words)
+    };
 
     if !rule.query.is_empty() {
         return vec![format!(
@@ -395,7 +398,9 @@ pub(super) async fn save(
             tracing::warn!(
                 environment,
                 flag,
-                problem = problems.first().map(featureops_guard::text::problem),
+                problem = problems
+                    .first()
+                    .map(featureops_guard::report::reasons::problem),
                 "a guardrail cannot judge its flag"
             );
 

@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use featureops_actors::guard::FlagKey;
-use featureops_actors::supervisor;
+use featureops_actors::supervisor::{self, FlagKey};
 use featureops_core::request::named_decision;
 use featureops_core::{Core, store};
+use featureops_guard::data::periods::HORIZON;
 use featureops_guard::gather::is_unattributed;
-use featureops_guard::policy::HORIZON;
 use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::incident::{Recovery, State as Phase};
@@ -18,7 +17,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::State;
-use featureops_state::guards::{GuardPlan, LEVEL};
+use featureops_state::guards::GuardPlan;
 use featureops_state::store::{ABSENT, Stored, put_record, record_name};
 use prost_types::Timestamp;
 use tonic::Status;
@@ -454,9 +453,9 @@ pub(super) async fn run(core: Arc<Core>) {
     let mut progress = Progress::default();
     loop {
         supervisor::sleep(Duration::from_secs(1)).await;
-        let is_due =
-            core.replica.health().leads && core.replica.read(State::feature_level) >= LEVEL;
-        if is_due && let Err(status) = sweep(&core, &mut progress).await {
+        if core.replica.health().leads
+            && let Err(status) = sweep(&core, &mut progress).await
+        {
             tracing::debug!(error = status.message(), "incidents will be updated again");
         }
     }

@@ -7,33 +7,33 @@ use std::ops::RangeInclusive;
 
 use featureops_core::Core;
 use featureops_decision::distinct;
+use featureops_guard::checks::situation::Situation;
+use featureops_guard::data::observed::{Evidence, Observed};
+use featureops_guard::data::periods::{HORIZON, PAST_PERIODS};
 use featureops_guard::gather::Gathering;
-use featureops_guard::policy::HORIZON;
 use featureops_guard::protect::{self, Assessment};
-use featureops_guard::sources::{self, Evidence, Observed, PAST_PERIODS, Situation};
+use featureops_guard::sources;
 use featureops_guard::totals::Comparison;
-use featureops_guard::versions::Policy;
 use featureops_guard::{ALL_TRAFFIC, doubt, evidence, hold_fast_ramp};
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
-    AutonomyLevel, Decision, GateSums, GuardAction, GuardArm, GuardBaseline, GuardHealth,
-    GuardInputs, GuardReading, GuardRule, HarmedUsers, RolloutBaseline,
+    AutonomyLevel, Decision, GateSums, GuardAction, GuardBaseline, GuardHealth, GuardInputs,
+    GuardReading, GuardRule, HarmedUsers, RolloutBaseline,
 };
+use featureops_state::State;
 use featureops_state::guards::series::{FROM_SPANS, ROUTES};
 use featureops_state::guards::settings::REQUEST_DURATION;
 use featureops_state::guards::{GuardPlan, GuardShape, USERS};
 use featureops_state::store::Resource;
-use featureops_state::{State, rollouts};
 
 use super::like_for_like::{self, Latency};
 use super::per_user::PerUser;
 use super::read::Window;
 use super::reserved::Senders;
 use super::services::Surroundings;
-use super::{forecasts, health, incidents, readers};
+use super::{health, incidents, readers};
 use crate::learning::millis;
 
 /// How many of a flag's newest decisions are examined.
@@ -104,27 +104,6 @@ fn begin<'a>(core: &'a Core, plan: &'a GuardPlan) -> (Window<'a>, Vec<GuardRule>
         ..GuardInputs::default()
     };
     (window, rules, inputs)
-}
-
-/// Builds the inputs for the oldest version of the guard's rules, `guard/1`.
-/// It is used until all nodes of the cluster support a newer one.
-pub fn of_splits(core: &Core, plan: &GuardPlan, baselines: Vec<GuardBaseline>) -> GuardInputs {
-    let (window, rules, mut inputs) = begin(core, plan);
-    count_users(core, plan, &mut inputs);
-    let judged =
-        |arm: &GuardArm| (plan.fractional || arm.basis_points > 0) && arm.variant != plan.holdout;
-    for rule in rules.iter().filter(|_| plan.has_control()) {
-        let measured = window.measure_variants(plan, inputs.change_ms, rule);
-        inputs
-            .series
-            .extend(evidence::comparisons(&plan.arms, &measured, judged));
-    }
-    if !baselines.is_empty() && !plan.has_control() {
-        inputs.concurrent_changes =
-            concurrent_changes(core, plan, &inputs, inputs.change_ms.max(plan.reset_ms));
-        inputs.baselines = baselines;
-    }
-    inputs
 }
 
 fn findings(decision: &Decision) -> &[GuardReading] {
@@ -208,14 +187,13 @@ fn situation(
         .stored::<GuardHealth>(&plan.environment, &plan.flag)
         .is_some();
     situation.grown = shape.grown_ms / period_ms;
-    situation.is_legacy = state.feature_level() < rollouts::LEVEL;
     situation.route_periods = state
         .periods_with_room(&ROUTES)
         .filter(|_| plan.rules.iter().any(|rule| rule.by_route));
     situation.staged =
         state.rollout_share_history(plan, window.first - PAST_PERIODS..=situation.last);
     let has_moved = is_growing || shape.grown_ms > 0 || progress.last_decision != 0;
-    if has_moved && plan.experiment == 0 && !situation.is_legacy {
+    if has_moved && plan.experiment == 0 {
         situation.steady_from = change_ms / period_ms + 1;
         situation.shares =
             state.guard_share_history(plan, window.first - PAST_PERIODS..=situation.last);
@@ -240,19 +218,6 @@ fn situation(
         i64::MAX
     };
 
-    if shape.grown_ms > 0 && plan.experiment == 0 {
-        let shares = |period: i64| {
-            (
-                period,
-                state.guard_shares(plan, period * period_ms + period_ms / 2),
-            )
-        };
-
-        situation.shares = (window.first.max(situation.steady_from)..=situation.last)
-            .map(shares)
-            .collect();
-    }
-
     situation
 }
 
@@ -271,9 +236,7 @@ fn evidence_of(
             window.observe(&plan.flag, rule, shape.all_split, senders);
 
         // A flag that is read only in jobs has no requests, so its jobs stand for them.
-        if situation.policy().judges_jobs_as_requests
-            && !(observed.split.has_events(i64::MIN) || observed.other.has_events(i64::MIN))
-        {
+        if !(observed.split.has_events(i64::MIN) || observed.other.has_events(i64::MIN)) {
             for job in window.observe_routes(&plan.flag, rule) {
                 observed.split.merge(&job.split, |variant| variant);
                 observed.other.merge(&job.other, |variant| variant);
@@ -342,35 +305,6 @@ pub struct Assessed {
     pub baseline: Option<RolloutBaseline>,
 }
 
-/// Chooses the version of the guard's policy.
-/// A rollout or an experiment that started below feature level 7 keeps its earlier rules.
-fn policy(state: &State, plan: &GuardPlan, inputs: &GuardInputs) -> Policy {
-    let has_current_records = inputs
-        .stage
-        .as_ref()
-        .is_none_or(|stage| stage.course.is_some())
-        && state
-            .experiment_by_number(plan.experiment)
-            .is_none_or(|experiment| {
-                experiment.rules_version
-                    >= state
-                        .rules_version()
-                        .min(featureops_decision::internal::RULES_VERSION)
-            });
-
-    let mut policy = match state.feature_level() {
-        levels::ALL_ROUTES.. if has_current_records => Policy::LIVE,
-        rollouts::PER_USER_LEVEL.. if has_current_records => Policy::GUARD_6,
-        rollouts::RELEASE_LEVEL.. if has_current_records => Policy::GUARD_5,
-        rollouts::COURSE_LEVEL.. if has_current_records => Policy::GUARD_4,
-        rollouts::LEVEL.. => Policy::GUARD_3,
-        _ => Policy::GUARD_2,
-    };
-
-    policy.left_out = super::LEFT_OUT.get().copied();
-    policy
-}
-
 /// The stored counts of harmed users, if they are recent and still describe the flag's current guardrails and
 /// share.
 fn harmed_users(window: &Window<'_>, plan: &GuardPlan) -> Option<HarmedUsers> {
@@ -407,8 +341,7 @@ fn add_surroundings(window: &Window<'_>, plan: &GuardPlan, inputs: &mut GuardInp
     let may_restart = |service: &&String| {
         let reads_flag =
             |state: &State| readers::reads(state, &plan.environment, &plan.flag, service);
-        !Policy::of(inputs).limits_restarts
-            || (has_time_to_restart && window.core.replica.read(reads_flag))
+        has_time_to_restart && window.core.replica.read(reads_flag)
     };
 
     let mut services = inputs
@@ -467,10 +400,6 @@ pub fn assess(
         );
 
         situation.is_rollout = inputs.stage.is_some();
-        situation.chosen_policy = policy(state, plan, &inputs);
-        if !situation.policy().predicts_from_slope {
-            inputs.calibration = forecasts::calibration(state, &plan.environment);
-        }
         inputs
             .stage
             .iter()
@@ -480,7 +409,6 @@ pub fn assess(
         (shape, situation, next)
     });
 
-    inputs.version = situation.policy().version;
     inputs.harmed_users = harmed_users(&window, plan);
     let mut totals = Comparison::new(&inputs, &situation, || stored_for(core, plan))
         .filter(|_| !rules.is_empty());

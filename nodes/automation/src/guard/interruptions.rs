@@ -2,8 +2,7 @@
 
 use featureops_core::access::caller;
 use featureops_core::request::named_decision;
-use featureops_guard::versions::Policy;
-use featureops_guard::wording;
+use featureops_guard::report::plain_readings as wording;
 use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::incident::State as Phase;
@@ -22,8 +21,7 @@ const GROSS_POINTS: f64 = 0.05;
 
 /// Whether a decision that moves no traffic still needs a person.
 pub(super) fn opens_incident(decision: &Decision) -> bool {
-    let policy = Policy::named(&decision.policy).filter(|policy| policy.opens_incidents_for_holds);
-    let Some(guard) = policy.and(decision.guard.as_ref()) else {
+    let Some(guard) = &decision.guard else {
         return false;
     };
     let is_gross = guard.findings.first().is_some_and(|finding| {
@@ -38,11 +36,10 @@ pub(super) fn opens_incident(decision: &Decision) -> bool {
 
 /// Whether a decision is a rollout's first step back, which pages nobody. Most follow a burst that passes by itself.
 pub(super) fn is_quiet(decision: &Decision) -> bool {
-    Policy::named(&decision.policy).is_some_and(|policy| policy.steps_back_quietly)
-        && decision
-            .guard
-            .as_ref()
-            .is_some_and(|guard| guard.turn() == GuardTurn::StepBack)
+    decision
+        .guard
+        .as_ref()
+        .is_some_and(|guard| guard.turn() == GuardTurn::StepBack)
 }
 
 fn goes_on(guard: &GuardDecision) -> bool {

@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use featureops_guard::checks::situation::Situation;
+use featureops_guard::data::observed::Observed;
 use featureops_guard::gather::failures_of_members;
 use featureops_guard::quantile_of;
-use featureops_guard::sources::{Observed, Situation};
 use featureops_guard::within_routes::{LogSums, RouteLogs, RouteMix, Routes};
 use featureops_proto::v1::{GuardEvidence, GuardInputs, GuardRule, GuardSeries};
 use featureops_state::guards::series::{self, INCOMPLETE_TRACES, NO_UNIT, ROUTE_LOGS};
@@ -81,8 +82,7 @@ impl Latency {
         rules: &[GuardRule],
         situation: &Situation,
     ) -> Self {
-        let is_compared =
-            situation.policy().compares_like_with_like && !situation.randomized.is_empty();
+        let is_compared = !situation.randomized.is_empty();
         let Some(rule) = rules
             .iter()
             .find(|rule| is_compared && rule.by_route && compares_request_latency(rule))

@@ -2,36 +2,31 @@
 
 mod baselines;
 mod day_after;
-#[doc(hidden)]
 pub mod defaults;
 mod diagnosis;
-mod forecasts;
 pub mod health;
 pub mod incidents;
 mod inputs;
 mod interruptions;
 mod like_for_like;
 mod metric_senders;
-#[doc(hidden)]
 pub mod names;
 pub mod outcomes;
 mod owner;
 mod per_user;
-#[doc(hidden)]
 pub mod queries;
 mod read;
-#[doc(hidden)]
 pub mod readers;
-#[doc(hidden)]
 pub mod recent_causes;
 mod reserved;
 mod reversals;
-#[doc(hidden)]
 pub mod rollout;
 mod routes;
 mod services;
 pub mod status;
 mod summing;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
 
@@ -45,11 +40,6 @@ use crate::learning::training::Pool;
 
 /// The principal of the guard's own writes.
 const TASK: &str = "guard";
-
-/// A rule that every guard of this process leaves out. Only the scorecard sets it.
-#[doc(hidden)]
-pub static LEFT_OUT: std::sync::OnceLock<featureops_guard::versions::Special> =
-    std::sync::OnceLock::new();
 
 pub(crate) fn tasks(
     automation: &Arc<Automation>,

@@ -1,6 +1,6 @@
 //! Calls a guardrail's metrics by their display names, in sentences that are written when they are read.
 
-use featureops_guard::wording;
+use featureops_guard::report::plain_readings as wording;
 use featureops_proto::v1::{Decision, GuardCoverage, GuardReading, Incident, Trip};
 use featureops_state::State;
 use featureops_text::format::key_of;
@@ -43,7 +43,10 @@ impl<'a> Names<'a> {
 
     #[must_use]
     pub fn headline(self, incident: &Incident) -> String {
-        featureops_guard::text::headline(&wording::named_incident(incident, &|key| self.label(key)))
+        featureops_guard::report::incident_summary::headline(&wording::named_incident(
+            incident,
+            &|key| self.label(key),
+        ))
     }
 
     /// The recorded reason, or else the finding behind it if that has a metric with a display name.

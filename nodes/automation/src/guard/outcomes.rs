@@ -162,8 +162,8 @@ impl GuardQueue {
     #[must_use]
     pub fn watches(&self, environment: &str, metric: &str) -> Vec<Arc<Watch>> {
         let routes = self.routes.load();
-        let reserved_routes = routes.get(environment).filter(|routes| routes.is_reserved);
-        reserved_routes
+        routes
+            .get(environment)
             .map(|routes| routes.watches.of(Source::Telemetry, metric))
             .unwrap_or_default()
     }
@@ -184,20 +184,10 @@ impl GuardQueue {
             .is_split(core, variant, attribute)
     }
 
-    /// Keeps the outcomes that a guardrail watches. Pass them to [`Self::push`] once the log has taken the batch for the first time.
+    /// Keeps the outcomes that a guardrail watches. An event becomes one outcome for each watched metric that reads it.
+    /// Pass them to [`Self::push`] once the log has taken the batch for the first time.
     #[must_use]
-    pub fn select(&self, core: &Core, batch: FactBatch) -> Option<Guarded> {
-        self.select_from(core, batch, EventSource::Api)
-    }
-
-    /// Like [`Self::select`], for events of any source. An event becomes one outcome for each watched metric that reads it.
-    #[must_use]
-    pub fn select_from(
-        &self,
-        core: &Core,
-        batch: FactBatch,
-        source: EventSource,
-    ) -> Option<Guarded> {
+    pub fn select(&self, core: &Core, batch: FactBatch, source: EventSource) -> Option<Guarded> {
         let FactBatch {
             environment,
             exposures,
@@ -214,12 +204,6 @@ impl GuardQueue {
         let routes = Arc::clone(self.routes.load().get(environment)?);
         let published = Arc::clone(&core.publisher.load());
         let intake = published.registry.intake();
-        let source = if intake.is_available() {
-            source
-        } else {
-            EventSource::Api
-        };
-
         let definitions = intake.definitions(environment)?;
         let mut indices = Vec::new();
         let mut selected = Vec::new();
@@ -295,7 +279,6 @@ impl GuardQueue {
     }
 
     /// Notes that events of an environment wait in Kafka. Their metrics are unknown, so it concerns every guardrail on events.
-    #[doc(hidden)]
     pub fn miss_kafka(&self, core: &Core, environment: &str) {
         self.refresh(core);
         if self.routes.load().contains_key(environment) {
@@ -306,7 +289,6 @@ impl GuardQueue {
     }
 
     /// Notes that some events lack the attributes that `unknown` accepts. It concerns the flags whose variant depends on one.
-    #[doc(hidden)]
     pub fn miss_lookups(&self, batch: &Guarded, unknown: &dyn Fn(&str) -> bool, events: u64) {
         let snapshot = &batch.published.snapshot;
         for plan in batch.routes.flags.values().map(|route| &route.plan) {
@@ -327,7 +309,6 @@ impl GuardQueue {
     }
 
     /// Waits until the sums of all queued events are stored. Call it when the node takes no more events.
-    #[doc(hidden)]
     pub async fn close(&self) {
         if self.was_used.load(Relaxed) {
             self.closing.notify_one();

@@ -9,12 +9,14 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use featureops_actors::guard::{FlagKey, Watch};
-use featureops_actors::supervisor::idle;
+use featureops_actors::guard::Watch;
+use featureops_actors::supervisor::{FlagKey, idle};
 use featureops_core::Core;
 use featureops_core::access::caller;
 use featureops_core::store::{self, AggregateWriter};
-use featureops_guard::policy::{self, HORIZON};
+use featureops_guard::actions::replay;
+use featureops_guard::checks::seasonal;
+use featureops_guard::data::periods::HORIZON;
 use featureops_guard::protect;
 use featureops_proto::log::{Entry, OwnerStamp, SubmitDecision, entry};
 use featureops_proto::v1::guard_rule::Source;
@@ -24,16 +26,15 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
-use featureops_state::guards::series::{self, BY_USER, FORECASTS, SUMS};
+use featureops_state::guards::series::{self, BY_USER, SUMS};
 use featureops_state::guards::settings::{REQUEST_DURATION, REQUEST_ERRORS};
-use featureops_state::guards::{GuardPlan, HISTORY, OUTCOMES};
-use featureops_state::rollouts::RELEASE_LEVEL;
+use featureops_state::guards::{GuardPlan, HISTORY};
 use featureops_state::store::{ABSENT, put_record};
 use tokio::sync::{Mutex, Semaphore};
 use tonic::{Code, Status};
 
 use super::read::Window;
-use super::{TASK, baselines, compute, day_after, forecasts, health, incidents, inputs};
+use super::{TASK, baselines, compute, day_after, health, incidents, inputs};
 use crate::learning::millis;
 use crate::tasks::placement::owns_flag;
 
@@ -56,8 +57,8 @@ pub struct Owners {
     workers: Semaphore,
     owned: AtomicU64,
     shifts: Arc<Shifts>,
-    /// The writers of the metrics' history and of the forecasts, with the period of their last write.
-    writers: Mutex<Option<([AggregateWriter; 2], i64)>>,
+    /// The writer of the metrics' history, with the period of its last write.
+    history: Mutex<Option<(AggregateWriter, i64)>>,
 }
 
 /// What a flag's guard task remembers between checks.
@@ -74,7 +75,6 @@ pub struct Seen {
     judged_ms: i64,
     /// When the guard resumed after a gap in the cluster's clock, as after an outage. It expects no data from that gap.
     resumed_ms: i64,
-    forecasts: forecasts::Open,
 }
 
 /// What one judgement of a flag found.
@@ -86,7 +86,6 @@ struct Judgement {
     shifted: Vec<GuardReading>,
     /// The points that still have to be written to the metrics' history, as series id, time and value.
     unsaved: Vec<(String, i64, f64)>,
-    settled: Vec<(usize, bool)>,
     gate: Option<GateSums>,
     baseline: Option<RolloutBaseline>,
 }
@@ -107,12 +106,7 @@ fn is_unchanged(old: &GuardPlan, new: &GuardPlan) -> bool {
 }
 
 /// The guardrails that are checked as soon as data arrive, without waiting for the end of the period.
-fn urgent_rules<'a>(
-    state: &State,
-    plan: &'a GuardPlan,
-    stage: Option<&GuardStage>,
-) -> Vec<&'a GuardRule> {
-    let stage = stage.filter(|_| state.feature_level() >= RELEASE_LEVEL);
+fn urgent_rules<'a>(plan: &'a GuardPlan, stage: Option<&GuardStage>) -> Vec<&'a GuardRule> {
     let can_wait = |rule: &GuardRule, stage: &GuardStage| {
         let is_counted = rule.source() == Source::Telemetry
             && [REQUEST_ERRORS, REQUEST_DURATION].contains(&rule.metric.as_str());
@@ -147,7 +141,6 @@ fn urgent_events(state: &State, plan: &GuardPlan, urgent: &[&GuardRule], since_m
 
     with_users
         .into_iter()
-        .chain(points(&OUTCOMES))
         .filter_map(|point| point.values.first())
         .sum()
 }
@@ -193,7 +186,7 @@ fn scan(
         let loaded = baselines::load(window, &rule, change_ms.max(plan.reset_ms));
         let reading = loaded
             .as_ref()
-            .and_then(|(baseline, _)| policy::against_baseline(baseline, window.period_ms));
+            .and_then(|(baseline, _)| seasonal::against_baseline(baseline, window.period_ms));
         let reading = reading.filter(|reading| reading.onset_time.is_some());
         shifts.lock().1.insert(key, reading.is_some());
         let Some((baseline, unsaved)) = loaded else {
@@ -221,7 +214,6 @@ fn judge(
     core: &Core,
     plan: &GuardPlan,
     shifts: &Shifts,
-    open: &mut forecasts::Open,
     resumed_ms: i64,
     checks_day_after: bool,
 ) -> Judgement {
@@ -251,7 +243,7 @@ fn judge(
 
     let mut decisions = if !plan.active || (plan.rules.is_empty() && !has_rollout) {
         Vec::new()
-    } else if window.is_reserved() {
+    } else {
         let inputs::Assessed {
             mut inputs,
             assessment,
@@ -259,7 +251,6 @@ fn judge(
             baseline,
         } = inputs::assess(core, plan, baselines, resumed_ms);
 
-        found.settled = open.settle(&inputs);
         found.gate = gate;
         found.baseline = baseline;
         let latest_ms =
@@ -283,10 +274,6 @@ fn judge(
 
         found.coverage = inputs.coverage;
         decisions
-    } else {
-        policy::decide(inputs::of_splits(core, plan, baselines))
-            .into_iter()
-            .collect()
     };
 
     decisions.extend(
@@ -300,7 +287,7 @@ fn judge(
         let repeats = |state: &State| {
             state
                 .flag_decisions(&plan.environment, &plan.flag)
-                .any(|old| policy::repeats(decision, old))
+                .any(|old| replay::repeats(decision, old))
         };
 
         let is_authorized = decision.guard.as_ref().is_some_and(|guard| {
@@ -330,7 +317,7 @@ impl Owners {
             workers: Semaphore::new(WORKERS),
             owned: AtomicU64::new(0),
             shifts: Arc::default(),
-            writers: Mutex::new(None),
+            history: Mutex::new(None),
         }
     }
 
@@ -422,49 +409,36 @@ impl Owners {
             return false;
         }
 
-        let events = self.core.replica.read(|state| {
-            let urgent = urgent_rules(state, plan, stage.as_ref());
-            (!urgent.is_empty())
-                .then(|| urgent_events(state, plan, &urgent, complete * window.period_ms))
-        });
+        let urgent = urgent_rules(plan, stage.as_ref());
+        let count =
+            |state: &State| urgent_events(state, plan, &urgent, complete * window.period_ms);
+        let events = (!urgent.is_empty()).then(|| self.core.replica.read(count));
 
         events.is_some_and(|events| std::mem::replace(&mut seen.events, events) != events) || is_due
     }
 
-    /// Saves two things from a judgement: the metrics' new values, and the forecasts whose outcome is now known. They
-    /// are written to the log once a period.
-    async fn keep(
+    /// Saves the metrics' new values from a judgement. They are written to the log once a period.
+    async fn keep_history(
         &self,
         environment: &str,
         window: &Window<'_>,
         found: Judgement,
     ) -> Result<(), Status> {
         let core = &self.core;
-        let mut writers = idle(self.writers.lock()).await;
-        let (writers, written) = writers.get_or_insert_with(|| {
+        let mut history = idle(self.history.lock()).await;
+        let (writer, written) = history.get_or_insert_with(|| {
             let node = core.replica.health().node;
             (
-                [&HISTORY, &FORECASTS]
-                    .map(|kind| AggregateWriter::new(kind, node, core.entropy.next_u64())),
+                AggregateWriter::new(&HISTORY, node, core.entropy.next_u64()),
                 0,
             )
         });
 
-        let [history, forecasts] = writers;
         for (id, time_ms, value) in found.unsaved {
-            history.add(vec![environment.to_owned(), id], time_ms, &[value]);
+            writer.add(vec![environment.to_owned(), id], time_ms, &[value]);
         }
-        for (bin, crossed) in found.settled {
-            forecasts.add(
-                vec![environment.to_owned(), bin.to_string()],
-                window.now_ms,
-                &[1.0, f64::from(crossed)],
-            );
-        }
-
         if std::mem::replace(written, window.complete()) != window.complete() {
-            Box::pin(history.flush(&core.replica)).await?;
-            Box::pin(forecasts.flush(&core.replica)).await?;
+            Box::pin(writer.flush(&core.replica)).await?;
         }
 
         Ok(())
@@ -499,19 +473,8 @@ impl Owners {
         let resumed_ms = seen.resumed_ms;
         let shared = Arc::clone(&plan);
         let shifts = Arc::clone(&self.shifts);
-        let mut open = std::mem::take(&mut seen.forecasts);
-        let (mut found, open) = compute(core, move |core| {
-            (
-                judge(
-                    core,
-                    &shared,
-                    &shifts,
-                    &mut open,
-                    resumed_ms,
-                    checks_day_after,
-                ),
-                open,
-            )
+        let mut found = compute(core, move |core| {
+            judge(core, &shared, &shifts, resumed_ms, checks_day_after)
         })
         .await;
 
@@ -521,13 +484,10 @@ impl Owners {
         seen.plan = None;
         seen.complete = window.complete();
         seen.judged_ms = window.now_ms;
-        seen.forecasts = open;
         if let Some(decision) = found.decision.take() {
             Box::pin(self.submit(&plan, epoch, decision)).await?;
         }
-        if window.is_reserved() {
-            Box::pin(health::save(core, &plan, &found.coverage)).await?;
-        }
+        Box::pin(health::save(core, &plan, &found.coverage)).await?;
         if let Some(sums) = found.gate.take() {
             Box::pin(store::propose(
                 &core.replica,
@@ -556,7 +516,7 @@ impl Owners {
         }
 
         seen.plan = Some(plan);
-        Box::pin(self.keep(&flag.0, &window, found)).await
+        Box::pin(self.keep_history(&flag.0, &window, found)).await
     }
 }
 

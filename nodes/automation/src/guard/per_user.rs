@@ -3,23 +3,24 @@
 mod buyers;
 
 use featureops_core::Core;
-use featureops_decision::{guardrail, harm};
+use featureops_decision::policies::trip;
+use featureops_decision::result::breaches;
+use featureops_decision::{guardrails, harms};
+use featureops_guard::data::observed::Observed;
 use featureops_guard::gate::users::{self, Estimate};
-use featureops_guard::sources::Observed;
-use featureops_guard::versions::Policy;
 use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{
     DecisionInputs, GateCheck, GuardCoverage, GuardInputs, GuardRule, UserEvidence,
 };
+use featureops_state::apply::measurement::{MeasuredGuardrail, MeasuredUsers};
 use featureops_state::guards::GuardPlan;
-use featureops_state::rollouts::{MeasuredGuardrail, MeasuredUsers};
 
 /// What the experiments' code finds in a measurement's sums.
 #[derive(Default)]
 struct Findings {
-    estimates: Vec<guardrail::Judgement>,
-    harms: Vec<harm::Harm>,
+    estimates: Vec<guardrails::Judgement>,
+    harms: Vec<harms::Harm>,
     /// The harm shows only with events from browsers.
     untrusted: bool,
     control_users: u64,
@@ -39,10 +40,10 @@ impl Findings {
             ..Self::default()
         };
 
-        match (guardrail::judge(sums), harm::findings(sums)) {
+        match (guardrails::judge(sums), breaches::harms(sums)) {
             (Ok(estimates), Ok(harms)) => {
                 findings.untrusted =
-                    harm::trip(sums, &harms).is_some_and(|trip| trip.needs_approval);
+                    trip::decide(sums, &harms).is_some_and(|trip| trip.needs_approval);
                 findings.estimates = estimates;
                 findings.harms = harms;
             }
@@ -118,7 +119,7 @@ fn check(
         events: findings.variant_users as f64,
         passed: gate.passed && harm.is_none(),
         doubtful: harm.is_some(),
-        harmful: harm.is_some_and(harm::Harm::trips),
+        harmful: harm.is_some_and(harms::Harm::trips),
         user_evidence: Some(UserEvidence {
             since_ms: measured.since_ms,
             control_users: findings.control_users,
@@ -163,8 +164,7 @@ impl PerUser {
         let periods = (inputs.log_time_ms - measured.since_ms) as f64 / inputs.period_ms as f64;
         let checks = measured.guardrails.iter().filter_map(|guardrail| {
             let mut check = check(&measured, guardrail, &findings, periods)?;
-            if Policy::of(inputs).counts_buyers
-                && !check.harmful
+            if !check.harmful
                 && has_halved(guardrail, &check)
                 && let Some(collapse) = buyers::collapse(
                     core,

@@ -278,7 +278,7 @@ pub async fn check(core: &Core, rollout: &Rollout) -> Result<Vec<String>, Status
                 value > bound
             })
         {
-            let value = featureops_guard::text::digits(value, 3);
+            let value = featureops_guard::report::names::digits(value, 3);
             warnings.push(format!(
                 "{flag}: the query of {} is {value} already, beyond its limit of {bound}, which holds the rollout; change the limit, or wait.",
                 rule.metric

@@ -1,4 +1,4 @@
-//! Reads stored outcomes and telemetry by variant, for incidents, baselines and `guard/1`. The state is locked for one metric at a time.
+//! Reads stored outcomes and telemetry by variant, for incidents and baselines. The state is locked for one metric at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,11 +8,10 @@ use featureops_guard::{ALL_TRAFFIC, Bucket, Cell, Measured, Series, evidence, qu
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_state::State;
-use featureops_state::guards::{BUCKETS, EVIDENCE_LEVEL, GuardPlan, OTHER_FLAGS, OUTCOMES};
-use featureops_state::telemetry::{Histogram, TOTALS};
+use featureops_state::guards::{GuardPlan, OTHER_FLAGS};
+use featureops_state::telemetry::{BUCKETS, Histogram, TOTALS};
 
 use super::reserved::Senders;
-use super::summing::BUCKET_WIDTH;
 
 /// The periods of one environment from `first` on.
 #[derive(Clone, Copy)]
@@ -54,52 +53,21 @@ impl<'a> Window<'a> {
             .read(|state| state.guard_rules(plan, has_direction))
     }
 
-    /// Whether the cluster has reserved series, and with them `guard/2`.
-    pub fn is_reserved(&self) -> bool {
-        self.core.replica.read(State::feature_level) >= EVIDENCE_LEVEL
-    }
-
-    fn outcomes(
-        &self,
-        state: &State,
-        prefix: [&str; 3],
-        quantiles: bool,
-        add: &mut dyn FnMut(&str, i64, Cell),
-    ) {
-        for kind in [&OUTCOMES, &OTHER_FLAGS, &BUCKETS]
-            .into_iter()
-            .take(2 + usize::from(quantiles))
-        {
-            for point in state.aggregates(kind, &prefix, self.since_ms()) {
-                let ([_, _, _, variant, bucket @ ..], [events, sums @ ..]) =
-                    (point.labels, point.values)
-                else {
-                    continue;
-                };
-
-                let mut cell = Cell::default();
-                let clusters = sums.as_chunks::<2>().0.to_vec();
-                match bucket
-                    .first()
-                    .and_then(|bucket| bucket.parse::<u16>().ok())
-                    .map(usize::from)
-                {
-                    Some(index) => {
-                        let bounds = (
-                            Histogram::bounds(index * BUCKET_WIDTH).0,
-                            Histogram::bounds((index + 1) * BUCKET_WIDTH).0,
-                        );
-
-                        cell.buckets.insert(index, Bucket { bounds, clusters });
-                    }
-                    None => {
-                        cell.events = *events;
-                        cell.clusters = clusters;
-                    }
-                }
-
-                add(variant, point.start_ms, cell);
-            }
+    /// The outcomes by the variants of a flag that does not guard the metric. They have no histograms.
+    fn outcomes(&self, state: &State, prefix: [&str; 3], add: &mut dyn FnMut(&str, i64, Cell)) {
+        for point in state.aggregates(&OTHER_FLAGS, &prefix, self.since_ms()) {
+            let [_, _, _, variant] = point.labels else {
+                continue;
+            };
+            let [events, sums @ ..] = point.values else {
+                continue;
+            };
+            let cell = Cell {
+                events: *events,
+                clusters: sums.as_chunks::<2>().0.to_vec(),
+                ..Cell::default()
+            };
+            add(variant, point.start_ms, cell);
         }
     }
 
@@ -173,20 +141,13 @@ impl<'a> Window<'a> {
             }
         };
 
-        let read = if is_outcome {
-            Self::outcomes
-        } else {
-            Self::telemetry
-        };
-
+        let prefix = [self.environment, flag, metric];
         self.core.replica.read(|state| {
-            read(
-                self,
-                state,
-                [self.environment, flag, metric],
-                quantile_of(rule).is_some(),
-                &mut add,
-            )
+            if is_outcome {
+                self.outcomes(state, prefix, &mut add);
+            } else {
+                self.telemetry(state, prefix, quantile_of(rule).is_some(), &mut add);
+            }
         });
 
         all
@@ -194,17 +155,15 @@ impl<'a> Window<'a> {
 
     /// A guardrail's events by the variants of a flag, or over all traffic.
     pub fn measure(&self, flag: &str, rule: &GuardRule) -> Measured {
-        if self.is_reserved() {
-            let (observed, is_current) = self.observe(flag, rule, false, Senders::All);
-            let traffic = if observed.split.has_events(i64::MIN) {
-                observed.split
-            } else {
-                observed.other
-            };
+        let (observed, is_current) = self.observe(flag, rule, false, Senders::All);
+        let traffic = if observed.split.has_events(i64::MIN) {
+            observed.split
+        } else {
+            observed.other
+        };
 
-            if is_current && traffic.has_events(i64::MIN) || !rule.filters.is_empty() {
-                return traffic.into_measured(rule);
-            }
+        if is_current && traffic.has_events(i64::MIN) || !rule.filters.is_empty() {
+            return traffic.into_measured(rule);
         }
 
         let mut measured = Measured {
@@ -218,15 +177,11 @@ impl<'a> Window<'a> {
         }
 
         // These read an absent series as zero, which is wrong for a period that hit its series limit.
-        let kind = match (
-            rule.source() == Source::Outcomes,
-            quantile_of(rule).is_some(),
-        ) {
-            (true, true) => &BUCKETS,
-            (false, true) => &featureops_state::telemetry::BUCKETS,
-            _ if rule.per.is_empty() && !measured.is_count() => return measured,
-            (true, false) => &OUTCOMES,
-            (false, false) => &TOTALS,
+        let kind = match quantile_of(rule) {
+            _ if rule.source() == Source::Outcomes => return measured,
+            Some(_) => &BUCKETS,
+            None if rule.per.is_empty() && !measured.is_count() => return measured,
+            None => &TOTALS,
         };
 
         let periods = self

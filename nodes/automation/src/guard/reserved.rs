@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_guard::sources::Observed;
+use featureops_guard::data::observed::Observed;
 use featureops_guard::{ALL_TRAFFIC, Bin, Cell, Series, Traffic, quantile_of};
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::Source;
@@ -87,8 +87,8 @@ fn divide(cell: &mut Cell, groups: &[f64], period: i64) {
     }
 }
 
-/// The first period from `first` on whose sums have arrived before most of their users. A node of an earlier release
-/// stores the sums first, and in between all of the period's new events would pass for those of one very large user.
+/// The first period from `first` on whose sums have arrived before most of their users. That happens when a node's
+/// write of the users fails. Until they arrive, all of the period's new events would pass for those of one very large user.
 fn awaiting_users(
     sums: &[Point<'_>],
     by_user: &[Point<'_>],

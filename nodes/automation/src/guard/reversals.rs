@@ -1,8 +1,10 @@
 //! Finds shipped variants that later evidence shows to be worse: late events, a guardrail's window, or a campaign's holdout.
 //! An experiment whose result a load has corrected after its end is reported in the same way.
 
-use featureops_decision::internal::result::{correction_text, harm_text, judge};
-use featureops_guard::text::SHIPPED;
+use featureops_decision::result::coverage::correction_text;
+use featureops_decision::result::judge;
+use featureops_decision::result::text::harm_text;
+use featureops_guard::report::incident_summary::SHIPPED;
 use featureops_proto::v1::{Campaign, Experiment, HistorySums, Incident, IncidentEvent};
 use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;

@@ -1,7 +1,10 @@
 //! What a rollout waits for, and the one thing that a person should do. Any node computes it from the same data as the flag's owner.
 
 use featureops_core::Core;
-use featureops_guard::{course, gate, notice, protect, text, wording};
+use featureops_guard::report::{
+    plain_readings as wording, reasons as text, rollout_notice as notice,
+};
+use featureops_guard::{course, gate, protect};
 use featureops_proto::timestamp;
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::rollout::State as Phase;

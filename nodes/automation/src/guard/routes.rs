@@ -11,7 +11,7 @@ use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag};
 use featureops_state::State;
 use featureops_state::guards::watches::Watches;
-use featureops_state::guards::{EVIDENCE_LEVEL, GuardPlan, GuardShape};
+use featureops_state::guards::{GuardPlan, GuardShape};
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 
@@ -32,8 +32,6 @@ pub(super) struct Routes {
     pub flags: BTreeMap<String, Route>,
     /// The split flags that an incident may have to compare.
     pub others: Vec<String>,
-    /// The cluster stores guarded series apart.
-    pub is_reserved: bool,
 }
 
 pub(super) fn conditions(flag: Flag) -> Option<Vec<Condition>> {
@@ -102,7 +100,6 @@ pub(super) fn read(core: &Core) -> BTreeMap<String, Arc<Routes>> {
 
     for (environment, routes) in &mut all {
         core.replica.read(|state| {
-            routes.is_reserved = state.feature_level() >= EVIDENCE_LEVEL;
             routes.others = state.split_flags(environment, MAX_OTHER_FLAGS);
             routes.flags.extend(
                 routes

@@ -3,17 +3,19 @@
 use std::collections::BTreeSet;
 
 use featureops_core::Core;
-use featureops_guard::{ALL_TRAFFIC, crossing, policy, protect, text, wording};
+use featureops_guard::data::periods;
+use featureops_guard::report::{names, plain_readings as wording, reasons as text};
+use featureops_guard::{ALL_TRAFFIC, protect};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::guard_coverage::Problem;
-use featureops_proto::v1::guard_rule::{OnMissing, Source};
+use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::{
     AutonomyLevel, Guard, GuardAction, GuardCoverage, GuardModel, GuardRule, GuardStatus,
 };
 use featureops_proto::{Collection, Name, id_of, timestamp};
 use featureops_state::State;
+use featureops_state::guards::GuardPlan;
 use featureops_state::guards::series::{self, BY_USER, SUMS};
-use featureops_state::guards::{EVIDENCE_LEVEL, GuardPlan};
 use featureops_state::store::{ABSENT, record_name};
 
 use super::inputs::Assessed;
@@ -35,13 +37,13 @@ fn coverage_note(coverage: &GuardCoverage) -> String {
         Problem::Unspecified => {
             format!(
                 "{}: {}.",
-                coverage.rule.as_ref().map(text::rule).unwrap_or_default(),
+                coverage.rule.as_ref().map(names::rule).unwrap_or_default(),
                 coverage.detail
             )
         }
         Problem::Thin => format!(
             "The share is too small to judge {} yet.",
-            coverage.rule.as_ref().map(text::rule).unwrap_or_default()
+            coverage.rule.as_ref().map(names::rule).unwrap_or_default()
         ),
 
         Problem::Waiting => format!("No recent data to compare yet: {}", note(coverage)),
@@ -160,7 +162,7 @@ fn calm_state(state: &State, plan: &GuardPlan) -> &'static str {
     };
     match () {
         () if plan.autonomy < AutonomyLevel::A2Recommend => "observing",
-        () if state.feature_level() < EVIDENCE_LEVEL || has_events(&plan.flag) => "watching",
+        () if has_events(&plan.flag) => "watching",
         () if !has_events(ALL_TRAFFIC) => "collecting",
         () if state.guard_shape(plan).served.len() > 1 => "untagged",
         () => "watching",
@@ -236,24 +238,6 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
     })
 }
 
-fn missing(plan: &GuardPlan, rule: &GuardRule) -> String {
-    let hint = match (plan.has_control(), rule.source()) {
-        (false, _) => "Check the metric's name.".to_owned(),
-        (true, Source::Outcomes) if plan.experiment != 0 => {
-            "Only events of enrolled users count.".to_owned()
-        }
-        (true, Source::Outcomes) => {
-            "Events need the targeting key, and the attributes that the flag's rules read."
-                .to_owned()
-        }
-        (true, _) => format!(
-            "Telemetry needs the attribute feature_flag.{}, and a counter needs a second metric to divide by.",
-            plan.flag
-        ),
-    };
-    format!("No recent data to compare for {}. {hint}", text::rule(rule))
-}
-
 fn model_note(window: &Window<'_>, rule: &GuardRule) -> Option<String> {
     let id = baselines::series_id(rule, window.period_ms);
     let model = window
@@ -262,9 +246,9 @@ fn model_note(window: &Window<'_>, rule: &GuardRule) -> Option<String> {
         .read(|state| state.stored::<GuardModel>(window.environment, &id))?
         .value;
 
-    let name = text::rule(rule);
-    let lstm = text::digits(model.lstm_error, 3);
-    let seasonal = text::digits(model.baseline_error, 3);
+    let name = names::rule(rule);
+    let lstm = names::digits(model.lstm_error, 3);
+    let seasonal = names::digits(model.baseline_error, 3);
     if !model.failure.is_empty() {
         return Some(format!("No LSTM for {name}: {}.", model.failure));
     }
@@ -341,7 +325,6 @@ pub(super) fn measure_evidence(
     status.readings = assessment.readings(&inputs);
     status.trends = featureops_guard::trend::trends(&inputs);
     status.breach_probability = assessment.breach_probability().filter(|_| plan.active);
-    status.forecast_examples = crossing::examples(&inputs.calibration) as u32;
 
     let is_shown = |coverage: &&GuardCoverage| {
         !coverage.detail.is_empty() && !plan.tripped && (plan.active || inputs.totals.is_empty())
@@ -411,7 +394,7 @@ pub(super) fn measure_evidence(
             .unwrap_or_default()
             .to_owned()
     });
-    let recent = Window::last(window.core, window.environment, policy::HORIZON);
+    let recent = Window::last(window.core, window.environment, periods::HORIZON);
     if let Some(gap) = like_for_like::missing_attribute(&recent, &plan.flag, &attribute) {
         let warning = format!(
             "Moderate harm only leads to a proposal, because {gap}. Add '{attribute}' to the server spans."
@@ -461,73 +444,5 @@ pub fn measure(core: &Core, environment: &str, flag: &str, status: &mut GuardSta
     };
 
     let window = Window::last(core, environment, baselines::RECENT_PERIODS);
-    if window.is_reserved() {
-        measure_evidence(&window, &plan, status);
-        return;
-    }
-
-    status.notes.push(
-        "Guardrails need a split and ignore missing data until the cluster is upgraded.".to_owned(),
-    );
-    status
-        .hints
-        .push("See 'featureops upgrade plan'.".to_owned());
-    let inputs = inputs::of_splits(core, &plan, Vec::new());
-    for arm in inputs.arms.iter().skip(1) {
-        let verdict = policy::judge(&inputs, &arm.variant);
-        if plan.active && verdict.breach_probability > status.breach_probability {
-            status.breach_probability = verdict.breach_probability;
-        }
-        for series in inputs
-            .series
-            .iter()
-            .filter(|series| series.variant == arm.variant)
-        {
-            let finding = verdict
-                .findings
-                .iter()
-                .find(|finding| finding.rule == series.rule)
-                .cloned();
-
-            status
-                .readings
-                .extend(finding.or_else(|| policy::reading(series, 0)));
-        }
-    }
-
-    let rules = window.rules(&plan);
-    if !plan.has_control() {
-        status.notes.push(
-            "No users are split between control and a variant, so all traffic is compared with its own past."
-                .to_owned(),
-        );
-
-        for rule in &rules {
-            let baseline = baselines::load(&window, rule, inputs.change_ms);
-            status.readings.extend(
-                baseline.and_then(|(baseline, _)| {
-                    policy::against_baseline(&baseline, window.period_ms)
-                }),
-            );
-
-            status.notes.extend(model_note(&window, rule));
-        }
-    }
-
-    for rule in &plan.rules {
-        let mut measured = status
-            .readings
-            .iter()
-            .filter_map(|reading| reading.rule.as_ref());
-
-        if !measured.any(|measured_rule| {
-            measured_rule == rule
-                || rule
-                    .metric
-                    .strip_suffix('*')
-                    .is_some_and(|stem| measured_rule.metric.starts_with(stem))
-        }) {
-            status.notes.push(missing(&plan, rule));
-        }
-    }
+    measure_evidence(&window, &plan, status);
 }

@@ -16,7 +16,7 @@ use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{Outcome, Reason};
 use featureops_state::guards::series::{self, BLOCKS, BY_USER, OTHER, SPLIT};
 use featureops_state::guards::watches::{Need, Watch};
-use featureops_state::guards::{BUCKETS, OTHER_FLAGS, OUTCOMES, SEGMENTS, USERS, rules};
+use featureops_state::guards::{OTHER_FLAGS, SEGMENTS, USERS, rules};
 use featureops_state::store::AggregateKind;
 use featureops_state::telemetry::{BLOCK_BUCKETS, Histogram};
 use prost_types::Struct;
@@ -25,17 +25,8 @@ use tonic::Status;
 use super::outcomes::Guarded;
 use super::routes::{Route, Routes};
 
-/// Below feature level 5, stored buckets hold this many of the telemetry's, because each has sums for every group of users.
-pub(super) const BUCKET_WIDTH: usize = 2;
-const KINDS: [&AggregateKind; 7] = [
-    &BY_USER,
-    &BLOCKS,
-    &OUTCOMES,
-    &BUCKETS,
-    &USERS,
-    &SEGMENTS,
-    &OTHER_FLAGS,
-];
+/// The kinds that hold evidence come first. The others only describe an incident.
+const KINDS: [&AggregateKind; 5] = [&BY_USER, &BLOCKS, &USERS, &SEGMENTS, &OTHER_FLAGS];
 
 /// An outcome and its user.
 struct Event<'a> {
@@ -107,7 +98,7 @@ fn assigned<'a>(
 struct Sums<'a> {
     by_user: Vec<f64>,
     tails: Vec<Vec<f64>>,
-    /// By block, or by bucket below feature level 5.
+    /// By block.
     histogram: BTreeMap<usize, Vec<f64>>,
     users: Vec<f64>,
     segments: BTreeMap<&'a [String], [f64; 3]>,
@@ -127,7 +118,7 @@ impl<'a> Sums<'a> {
         }
     }
 
-    fn add(&mut self, event: &'a Event<'_>, unit: u64, share: f64, need: &Need, is_reserved: bool) {
+    fn add(&mut self, event: &'a Event<'_>, unit: u64, share: f64, need: &Need) {
         let weighted = Weighted::new(unit, event.value, share);
         let bucket = Histogram::bucket_of(event.value);
         weighted.add_clustered(&mut self.by_user);
@@ -142,7 +133,7 @@ impl<'a> Sums<'a> {
         for (tail, sums) in need.tails.iter().zip(&mut self.tails) {
             Weighted::new(unit, f64::from(tail.contains(event.value)), share).add_clustered(sums);
         }
-        if need.histogram && is_reserved {
+        if need.histogram {
             let counts = self
                 .histogram
                 .entry(bucket / BLOCK_BUCKETS)
@@ -152,12 +143,6 @@ impl<'a> Sums<'a> {
                 .get_mut(bucket % BLOCK_BUCKETS)
                 .into_iter()
                 .for_each(|count| *count += 1.0 / share);
-        } else if need.histogram {
-            weighted.add_clustered(
-                self.histogram
-                    .entry(bucket / BUCKET_WIDTH)
-                    .or_insert_with(|| vec![0.0; BUCKETS.columns.len()]),
-            );
         }
     }
 }
@@ -193,10 +178,9 @@ impl<'a> Summing<'a> {
                 continue;
             };
 
-            let is_trusted = !self.routes.is_reserved
-                || trusted
-                    .as_ref()
-                    .is_some_and(|prefix| flag.starts_with(prefix));
+            let is_trusted = trusted
+                .as_ref()
+                .is_some_and(|prefix| flag.starts_with(prefix));
 
             let compiled = published.snapshot.get(self.environment, flag);
             for &event in events {
@@ -213,13 +197,7 @@ impl<'a> Summing<'a> {
                 let sums = all
                     .entry((variant, share.is_some(), is_trusted, event.start_ms))
                     .or_insert_with(|| Sums::new(need));
-                sums.add(
-                    event,
-                    unit,
-                    share.unwrap_or(1.0),
-                    need,
-                    self.routes.is_reserved,
-                );
+                sums.add(event, unit, share.unwrap_or(1.0), need);
             }
         }
 
@@ -232,45 +210,33 @@ impl<'a> Summing<'a> {
         for ((variant, is_split, is_trusted, start_ms), sums) in self.of(flag, need) {
             let plain = [environment, flag, self.metric, variant];
             let is_compared = is_split || flag == ALL_TRAFFIC;
-            if self.routes.is_reserved {
-                let mut add = |kind, name: &str, more: &[&str], values: &[f64]| {
-                    let name = if is_trusted {
-                        name.to_owned()
-                    } else {
-                        series::untrusted(name)
-                    };
-
-                    let labels = [
-                        environment,
-                        flag,
-                        &name,
-                        variant,
-                        if is_split { SPLIT } else { OTHER },
-                    ];
-
-                    writers.add(kind, &[&labels, more].concat(), start_ms, values);
+            let mut add = |kind, name: &str, more: &[&str], values: &[f64]| {
+                let name = if is_trusted {
+                    name.to_owned()
+                } else {
+                    series::untrusted(name)
                 };
 
-                add(&BY_USER, &name, &[], &sums.by_user);
-                need.tails
-                    .iter()
-                    .zip(&sums.tails)
-                    .for_each(|(tail, values)| add(&BY_USER, &tail.series, &[], values));
+                let labels = [
+                    environment,
+                    flag,
+                    &name,
+                    variant,
+                    if is_split { SPLIT } else { OTHER },
+                ];
 
-                sums.histogram
-                    .iter()
-                    .for_each(|(block, counts)| add(&BLOCKS, &name, &[&block.to_string()], counts));
-            } else if is_compared {
-                writers.add(&OUTCOMES, &plain, start_ms, &sums.by_user);
-                for (bucket, values) in &sums.histogram {
-                    writers.add(
-                        &BUCKETS,
-                        &[&plain[..], &[&bucket.to_string()]].concat(),
-                        start_ms,
-                        values,
-                    );
-                }
-            }
+                writers.add(kind, &[&labels, more].concat(), start_ms, values);
+            };
+
+            add(&BY_USER, &name, &[], &sums.by_user);
+            need.tails
+                .iter()
+                .zip(&sums.tails)
+                .for_each(|(tail, values)| add(&BY_USER, &tail.series, &[], values));
+
+            sums.histogram
+                .iter()
+                .for_each(|(block, counts)| add(&BLOCKS, &name, &[&block.to_string()], counts));
 
             // These only describe an incident, so running out of room for them loses no evidence.
             let lost = writers.lost;
@@ -482,10 +448,8 @@ impl Writers {
 
     /// Whether evidence would soon find no room.
     pub fn is_filling(&self) -> bool {
-        KINDS
-            .iter()
-            .zip(&self.by_kind)
-            .any(|(kind, writer)| kind.level == BY_USER.level && writer.is_filling())
+        let [by_user, blocks, ..] = &self.by_kind;
+        by_user.is_filling() || blocks.is_filling()
     }
 
     pub async fn flush(&mut self, core: &Core) -> Result<(), Status> {

@@ -8,7 +8,6 @@ use featureops_evaluation::UnitKey;
 use featureops_history::audience::{Audience, Segments};
 use featureops_history::plan::Subject;
 use featureops_history::query::note;
-use featureops_proto::internal::levels::EXCLUDED_SEGMENTS;
 use featureops_proto::v1::{
     ExcludedSegment, Experiment, HistorySettings, QueryExperimentRequest, QueryNote, Segment,
 };
@@ -114,7 +113,7 @@ impl Segments for KnownSegments<'_> {
 
         !segment.clauses.is_empty()
             && defined_ms.is_some_and(|ms| ms <= opened_ms)
-            && (is_among_first() || self.state.has_had_level_since(EXCLUDED_SEGMENTS, opened_ms))
+            && (is_among_first() || self.state.records_all_segments_since(opened_ms))
     }
 
     fn was_edited(&self, segment: &Segment) -> bool {

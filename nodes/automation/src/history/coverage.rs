@@ -7,7 +7,7 @@ use featureops_history::tables::coverage::{self, Loads};
 use featureops_proto::v1::load_gap::Cause;
 use featureops_proto::v1::{LoadGap, LoadedEvent, LoadedExperiment, ReplacedRows};
 use featureops_state::State;
-use featureops_state::loads::{TABLES_LEVEL, record_id};
+use featureops_state::loads::record_id;
 
 fn loads_of(state: &State, environment: &str, event: &str) -> Option<Loads> {
     let added = state.stored::<LoadedEvent>(environment, &record_id(event));
@@ -70,9 +70,6 @@ pub(super) fn add(
     metric: &mut MetricPlan,
     callers_events: &BTreeSet<String>,
 ) {
-    if state.feature_level() < TABLES_LEVEL {
-        return;
-    }
     let loads = |event: &str| {
         loads_of(state, &subject.environment, event).filter(|_| !callers_events.contains(event))
     };

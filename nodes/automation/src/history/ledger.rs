@@ -1,9 +1,9 @@
 //! Compares a query's result with what the ledger counted, and passes on the ledger's data-quality findings.
 
 use featureops_core::ingest::fixed_point::one;
+use featureops_decision::inputs::has_phases;
 use featureops_history::plan::Subject;
 use featureops_history::query::{Answer, note};
-use featureops_proto::internal::levels;
 use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::{DecisionInputs, QueryNote, QueryResult};
 use featureops_state::history::WRITER;
@@ -222,8 +222,8 @@ fn causes(view: &ExperimentView, result: &QueryResult, mut causes: Vec<String>) 
             "the ledger had no room for some events",
         ),
         (
-            view.experiment.rules_version < levels::PHASES_RULES,
-            "the experiment was started below feature level 5, under other counting rules",
+            !has_phases(&view.inputs),
+            "the experiment has no phases, so the ledger counts its events by other rules",
         ),
     ];
 

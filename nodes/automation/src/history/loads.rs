@@ -10,7 +10,6 @@ use featureops_history::replaced::{Earlier, Replaced, Rows};
 use featureops_history::source::Source;
 use featureops_history::tables::changes::{Changes, Comparison};
 use featureops_history::tables::splits;
-use featureops_proto::internal::levels;
 use featureops_proto::log::HistoryPart;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{Experiment, LoadedExperiment, ReplacedRows, ReplacingLoad};
@@ -33,7 +32,6 @@ impl History {
     ///
     /// # Errors
     /// A file cannot be read.
-    #[doc(hidden)]
     pub fn lacking_rows(
         &self,
         state: &State,
@@ -50,7 +48,6 @@ impl History {
 
     /// # Errors
     /// A file cannot be read.
-    #[doc(hidden)]
     pub fn changed_rows(
         &self,
         state: &State,
@@ -69,7 +66,6 @@ impl History {
     ///
     /// # Errors
     /// A file cannot be read.
-    #[doc(hidden)]
     pub fn survey_exposures(
         &self,
         state: &State,
@@ -94,12 +90,7 @@ impl History {
         let periods = replaced
             .map(|stored| stored.value.periods)
             .unwrap_or_default();
-        let mut survey =
-            splits::survey(&source, rows, &variants, end_ms, &periods).map_err(unavailable)?;
-        if state.feature_level() < levels::LOADED_ARRIVALS {
-            survey.daily_users.clear();
-        }
-        Ok(survey)
+        splits::survey(&source, rows, &variants, end_ms, &periods).map_err(unavailable)
     }
 
     /// One table of the wanted parts, and the buffer.
@@ -119,30 +110,10 @@ impl History {
         Ok(source)
     }
 
-    /// For each keyed event id, whether the history has it among the events from `since_ms` on.
-    ///
-    /// # Errors
-    /// A file cannot be read.
-    #[doc(hidden)]
-    pub fn known_ids(
-        &self,
-        state: &State,
-        environment: &str,
-        ids: &[u64],
-        since_ms: i64,
-    ) -> Result<Vec<bool>, Status> {
-        Ok(self
-            .known_contents(state, environment, ids, since_ms)?
-            .iter()
-            .map(Option::is_some)
-            .collect())
-    }
-
     /// For each keyed event id, the fingerprint of the row that the history has.
     ///
     /// # Errors
     /// A file cannot be read.
-    #[doc(hidden)]
     pub fn known_contents(
         &self,
         state: &State,
@@ -160,7 +131,6 @@ impl History {
     ///
     /// # Errors
     /// A file cannot be read.
-    #[doc(hidden)]
     pub fn overlap(
         &self,
         state: &State,
@@ -179,7 +149,6 @@ impl History {
     ///
     /// # Errors
     /// A file cannot be read.
-    #[doc(hidden)]
     pub fn earlier_rows(
         &self,
         state: &State,
@@ -199,7 +168,6 @@ impl History {
     ///
     /// # Errors
     /// A file cannot be read.
-    #[doc(hidden)]
     pub fn rows_sent(
         &self,
         state: &State,
@@ -218,7 +186,6 @@ impl History {
     ///
     /// # Errors
     /// A file cannot be read.
-    #[doc(hidden)]
     pub fn moved_rows(
         &self,
         state: &State,

@@ -15,7 +15,6 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::{Arc, OnceLock};
 
-#[doc(hidden)]
 pub use audience::check_can_exclude;
 use featureops_core::refusal;
 use featureops_core::refusal::Hinted as _;
@@ -25,7 +24,6 @@ use featureops_history::format::Table;
 use featureops_history::plan::{MetricPlan, Plan};
 use featureops_history::source::{Files, Progress, Source};
 use featureops_history::tables::coverage::{OlderLinks, events_read};
-use featureops_proto::internal::levels;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{HistoryPart, history_part};
 use featureops_proto::v1::{HistoryGap, ReplacedRows};
@@ -52,7 +50,6 @@ pub struct History {
     /// One search for event ids at a time. It needs little memory, and does not wait for queries.
     pub searches: Arc<Semaphore>,
     /// One export of users at a time, because it holds its rows until they are read.
-    #[doc(hidden)]
     pub exports: Semaphore,
 }
 
@@ -99,20 +96,17 @@ enum Counted {
     ExceptPauses,
 }
 
-/// Whether a result goes on from the history after a restore. The ledger has lost the same events, and has no replaced rows.
-/// The record of loads went back with their rows, so the result asks for each period that has to be loaded again.
-fn outlives_restores(state: &State, is_external: bool) -> bool {
-    !is_external && state.feature_level() >= levels::RESTORED_RESULTS
-}
-
 /// The gaps that keep the history from judging a phase.
+///
+/// A result goes on after a restore, unless another system assigns the users. The ledger has lost the same events, and has no
+/// replaced rows. The record of loads went back with their rows, so the result asks for each period that has to be loaded again.
 fn gaps_of_result(state: &State, plan: &Plan) -> Vec<HistoryGap> {
     let subject = &plan.subject;
-    if outlives_restores(state, subject.is_external) {
+    if subject.is_external {
+        gaps_of_plan(state, plan, subject.end_ms(), &BTreeSet::new())
+    } else {
         let span = subject.span.opened_ms..subject.end_ms();
         gaps_of(state, span, Counted::ExceptRestores)
-    } else {
-        gaps_of_plan(state, plan, subject.end_ms(), &BTreeSet::new())
     }
 }
 
@@ -122,7 +116,7 @@ pub(crate) fn restore_gap(
     phase: Range<i64>,
     is_external: bool,
 ) -> Option<Range<i64>> {
-    if !outlives_restores(state, is_external) {
+    if is_external {
         return None;
     }
     recorded_gaps(state)
@@ -324,7 +318,6 @@ impl History {
 ///
 /// # Errors
 /// The buffer is damaged.
-#[doc(hidden)]
 pub fn erased_with_links(
     state: &State,
     files: Arc<dyn Files>,

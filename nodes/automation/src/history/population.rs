@@ -7,7 +7,7 @@ use std::sync::Arc;
 use featureops_core::gather::Gathered;
 use featureops_core::usage::daily_users;
 use featureops_history::plan::{MetricPlan, Subject};
-use featureops_history::query::{self, Sample};
+use featureops_history::sample::{self, Sample};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::Metric;
 use featureops_proto::v1::metric::{Aggregation, Kind};
@@ -140,7 +140,7 @@ impl<'a> Population<'a> {
             Arc::default(),
         )?;
 
-        let mut sample = query::sample(&source, &plan, &[]).map_err(unavailable)?;
+        let mut sample = sample::sample(&source, &plan, &[]).map_err(unavailable)?;
         sample.users.retain(|user| user.arm == 0);
 
         let gaps = gaps_of_plan(state, &plan, subject.end_ms(), &BTreeSet::new());

@@ -9,7 +9,7 @@ use featureops_core::ingest::properties::account_property;
 use featureops_core::refusal;
 use featureops_core::refusal::Hinted as _;
 use featureops_decision::confidence::planned_for_pair;
-use featureops_decision::internal::result::tuned_users;
+use featureops_decision::result::users::tuned_users;
 use featureops_evaluation::events::Filter;
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
 use featureops_history::dates::Dates;
@@ -63,7 +63,6 @@ pub struct OwnEvents {
 
 impl OwnEvents {
     /// Gives events the hashes of their accounts, under the names that stored events have them. Call it before [`Self::add`].
-    #[doc(hidden)]
     pub fn name_accounts(state: &State, environment: &str, key: &UnitKey, events: &mut [Outcome]) {
         let experiments = state.experiments(environment, "", usize::MAX).into_iter();
         let attributes =

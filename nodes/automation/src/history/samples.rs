@@ -6,7 +6,7 @@ use std::sync::Arc;
 use featureops_evaluation::UnitKey;
 use featureops_history::behavior::{Behavior, MAX_EVENTS, explore};
 use featureops_history::plan::Measure;
-use featureops_history::query::{self, Sample};
+use featureops_history::sample::{self, Sample};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::metric::{Aggregation, Kind};
 use featureops_proto::v1::{Experiment, Metric, QueryExperimentRequest};
@@ -63,7 +63,7 @@ impl History {
         }
 
         let source = question.open(self, Arc::default())?;
-        let sample = query::sample(&source, &question.plan, named).map_err(unavailable)?;
+        let sample = sample::sample(&source, &question.plan, named).map_err(unavailable)?;
         match question
             .gaps()
             .into_iter()

@@ -1,9 +1,9 @@
 //! Why an experiment's result calls for a person.
 
 use featureops_decision::error::InputError;
-use featureops_decision::internal::result::Judgement;
-use featureops_decision::internal::result::judge;
-use featureops_decision::policy::promotion;
+use featureops_decision::inputs::auto_promotes;
+use featureops_decision::policies::promotion;
+use featureops_decision::result::{Judgement, judge};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{AutonomyLevel, Decision, ExperimentResult, MetricCell, experiment};
@@ -105,11 +105,10 @@ impl Problem {
 
 /// Whether the experiment has a winner, and only a person's command is missing to ship it.
 fn awaits_shipping(view: &ExperimentView, found: &Judgement) -> bool {
-    let optimizer = view.inputs.optimizer.as_ref();
     let still_climbs = view.experiment.policy() == experiment::Policy::Ramp
         && view.reallocate >= AutonomyLevel::A2Recommend;
-    let goes_on_by_itself = view.frozen_until_ms == 0
-        && (still_climbs || optimizer.is_some_and(|optimizer| optimizer.auto_promote));
+    let goes_on_by_itself =
+        view.frozen_until_ms == 0 && (still_climbs || auto_promotes(&view.inputs));
 
     !goes_on_by_itself
         && found.assessment.winner().is_some()
@@ -137,16 +136,18 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(Problem, String
         });
 
     let result = &found.result;
-    let optimizer = view.inputs.optimizer.as_ref()?;
+    let optimizer = view.inputs.optimizer.as_ref();
+    let in_campaign = optimizer.is_some_and(|optimizer| optimizer.in_campaign);
     let has_winner = found.assessment.winner().is_some();
-    let has_leader = has_winner || optimizer.confirmation.is_some();
+    let has_leader =
+        has_winner || optimizer.is_some_and(|optimizer| optimizer.confirmation.is_some());
     let mixed = result
         .variants
         .iter()
         .find(|variant| variant.reading() == Reading::Mixed && !has_leader);
 
     let age_ms = view.inputs.log_time_ms - unix_ms(view.experiment.start_time.as_ref()?);
-    let is_ending = optimizer.auto_promote && ends_by_itself(view, result);
+    let is_ending = auto_promotes(&view.inputs) && ends_by_itself(view, result);
     let advice = || format!("{} {}", result.headline, result.action);
     Some(match mixed {
         _ if result.reading() == Reading::Blocked => (Problem::Blocked, result.headline.clone()),
@@ -169,7 +170,7 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(Problem, String
             )
         }
         // A proposal is in the inbox already, and a campaign ends its own rounds.
-        _ if is_proposed || optimizer.in_campaign => return None,
+        _ if is_proposed || in_campaign => return None,
         Some(mixed) => {
             let gain = super::names::metric(view, metric_key(result.metrics.first()?));
             let harms = super::names::metrics(view, &mixed.harmed_metrics, " and ");

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use featureops_decision::analysis::running::baseline;
 use featureops_decision::confidence::planned;
 use featureops_decision::draft::{Draft, points, units_needed, units_to_plan};
-use featureops_decision::follow_up;
+use featureops_decision::estimator::ledger::baseline;
+use featureops_decision::result::users::counted_in_ledger;
 use featureops_proto::internal::words::ChecklistPoint;
 use featureops_proto::v1::experiment_check::Point;
-use featureops_proto::v1::{DecisionInputs, Experiment, ExperimentCheck, experiment};
+use featureops_proto::v1::{Experiment, ExperimentCheck, experiment};
 use featureops_state::State;
 use featureops_text::format::digits;
 
@@ -152,26 +152,17 @@ fn history(state: &State, other: &Experiment, draft: &Experiment) -> Option<(f64
         return None;
     }
     let view = state.experiment_view(environment, id)?;
-    let everyone = DecisionInputs {
-        strata: view.strata,
-        ..view.inputs
-    };
 
     // Users who have not had time to convert would understate the mean.
-    let reading = follow_up::reading(&everyone).ok()?;
-    let metric = everyone
+    let inputs = counted_in_ledger(&view.inputs).ok()?.inputs;
+    let metric = inputs
         .metrics
         .iter()
         .find(|metric| metric.metric == draft.primary_metric)?;
 
-    baseline(
-        reading
-            .as_ref()
-            .map_or(&everyone, |reading| reading.inputs()),
-        metric,
-    )
-    .ok()?
-    .filter(|(mean, variance)| *mean != 0.0 && *variance > 0.0)
+    baseline(&inputs, metric)
+        .ok()?
+        .filter(|(mean, variance)| *mean != 0.0 && *variance > 0.0)
 }
 
 /// Shares of the arms as their owner may make them: new ones share their cap.

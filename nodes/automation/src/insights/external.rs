@@ -1,7 +1,7 @@
 //! An experiment that another system assigned has an empty ledger. Its view takes the users from the history's sums instead.
 
-use featureops_decision::hygiene::Finding;
-use featureops_decision::internal::{as_ledger, without_excluded};
+use featureops_decision::finding::Finding;
+use featureops_decision::loads::{as_ledger, without_excluded};
 use featureops_proto::internal::words::FindingId;
 use featureops_proto::v1::WeightRun;
 use featureops_proto::{timestamp, unix_ms};

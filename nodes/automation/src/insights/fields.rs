@@ -110,7 +110,6 @@ impl Outcome {
         })
     }
 
-    /// Empty for an experiment that started below feature level 4.
     pub fn verdicts(&self) -> Vec<ArmVerdict> {
         let verdict = |(arm, variant_result): (usize, &VariantResult)| ArmVerdict {
             variant: variant_result.variant.clone(),
@@ -120,7 +119,6 @@ impl Outcome {
         };
         (1..)
             .zip(&self.found.result.variants)
-            .filter(|_| self.inputs.optimizer.is_some())
             .map(verdict)
             .collect()
     }

@@ -2,7 +2,8 @@
 
 use featureops_core::Core;
 use featureops_core::gather::{Gathered, gaps_text};
-use featureops_decision::hygiene::{Edits, Evidence, Finding, findings};
+use featureops_decision::finding::Finding;
+use featureops_decision::hygiene::{Edits, Evidence, findings};
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{
     Experiment, ExperimentAnalysis, ExperimentResult, ExperimentStatus, Flag, HygieneFinding,
@@ -214,22 +215,7 @@ fn of_gaps(gathered: &Gathered, experiment: &Experiment) -> Option<HygieneFindin
     })
 }
 
-/// Adds the findings that depend on this node's sampled users.
-pub fn annotate_status(
-    core: &Core,
-    environment: &str,
-    status: ExperimentStatus,
-) -> ExperimentStatus {
-    let name = status
-        .experiment
-        .as_ref()
-        .map_or("", |experiment| &experiment.name);
-    let question = obstacles::question(core, environment, featureops_text::format::key_of(name));
-    annotate_status_with(core, &Gathered::local(core, &question), environment, status)
-}
-
 /// As [`annotate_status`], with the nodes' answers to [`obstacles::question`].
-#[doc(hidden)]
 pub fn annotate_status_with(
     core: &Core,
     gathered: &Gathered,
@@ -258,19 +244,7 @@ pub fn annotate_status_with(
     status
 }
 
-/// Adds the flag's obstacles, which depend on this node's sampled users and are not stored in summaries.
-pub fn annotate_analysis(
-    core: &Core,
-    environment: &str,
-    id: &str,
-    analysis: &mut ExperimentAnalysis,
-) {
-    let local = Gathered::local(core, &obstacles::question(core, environment, id));
-    annotate_analysis_with(core, &local, environment, id, analysis);
-}
-
 /// As [`annotate_analysis`], with the nodes' answers to [`obstacles::question`].
-#[doc(hidden)]
 pub fn annotate_analysis_with(
     core: &Core,
     gathered: &Gathered,

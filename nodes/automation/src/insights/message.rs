@@ -1,13 +1,16 @@
 //! The report as a message, and the message as a report again: a client shows it with the page of a file's analysis.
 
 use featureops_analysis::Method;
-use featureops_analysis::live::{
-    Guard, Kind, Line, Metric, Question, Report, Scaled, Sentence, Verdict,
-};
+use featureops_analysis::compare::{Guard, Line};
+use featureops_analysis::live::Question;
+use featureops_analysis::metrics::{Kind, Metric};
+use featureops_analysis::report::Report;
+use featureops_analysis::tester::Scaled;
+use featureops_analysis::verdict::{Sentence, Verdict};
 use featureops_decision::analysis::bayes::Posterior;
 use featureops_decision::analysis::effect::{Effect, Scale, Undefined};
 use featureops_decision::analysis::frequentist::Test;
-use featureops_decision::hygiene::Finding;
+use featureops_decision::finding::Finding;
 use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 use featureops_proto::v1::arm_decision::Verdict as Word;

@@ -7,7 +7,6 @@
 //!
 //! Nothing is kept between two answers, so any node gives them.
 
-#[doc(hidden)]
 pub mod attention;
 mod confirmation;
 pub mod draft;
@@ -20,28 +19,28 @@ mod names;
 pub mod obstacles;
 mod outcome;
 mod phases;
-pub(crate) mod query;
+pub mod query;
 pub(crate) mod rescanned;
 pub(crate) mod result_users;
 mod segments;
 pub(crate) mod skew;
-#[doc(hidden)]
 pub mod standing_text;
 pub mod status;
 pub(crate) mod traffic;
-#[doc(hidden)]
 pub mod under_way;
 mod windows;
 
 use featureops_analysis::Method;
-use featureops_analysis::live::{Kind, Metric, Question, Seen, report_with_bounds};
+use featureops_analysis::live::{Question, Seen, report};
+use featureops_analysis::metrics::{Kind, Metric};
 use featureops_core::refusal;
 use featureops_decision::analysis::bayes::Prior;
 use featureops_decision::confidence::planned_for_pair;
-use featureops_decision::hygiene::{Finding, is_non_negative};
-use featureops_decision::internal::result::{Context, is_from_history};
-use featureops_decision::{follow_up, sample_ratio};
-use featureops_proto::internal::levels;
+use featureops_decision::finding::Finding;
+use featureops_decision::inputs::{is_from_history, is_non_negative};
+use featureops_decision::result::findings::Context;
+use featureops_decision::result::users::counted_in_ledger;
+use featureops_decision::sample_ratio;
 use featureops_proto::internal::words::FindingId;
 use featureops_proto::log::PhaseRecord;
 use featureops_proto::v1::analyze_experiment_request::Method as Asked;
@@ -151,12 +150,11 @@ impl Print {
 
     fn of_view(view: &ExperimentView) -> Self {
         // A verdict can change with time alone, when more users complete their window.
-        let counted = follow_up::reading(&view.inputs)
-            .ok()
-            .flatten()
-            .map(|reading| reading.status());
+        let counted = counted_in_ledger(&view.inputs).map_or(0, |counted| {
+            let cells = counted.inputs.strata.iter().flat_map(|cohort| &cohort.arms);
+            cells.map(|cell| cell.units).sum::<u64>() << 1 | u64::from(counted.is_early)
+        });
 
-        let counted = counted.map_or(0, |counted| counted.users << 1 | u64::from(counted.early));
         let history = view
             .inputs
             .optimizer
@@ -185,7 +183,6 @@ impl Print {
 
 /// An experiment's result as it is stored; `None` when there is no such experiment.
 #[must_use]
-#[doc(hidden)]
 pub fn result(state: &State, environment: &str, id: &str) -> Option<ExperimentResult> {
     Some(
         Material::of(state, environment, id)?
@@ -207,8 +204,6 @@ pub struct Material {
     log_time_ms: i64,
     phases: Vec<PhaseRecord>,
     moved_users: u64,
-    /// The cluster has newer verdict rules than the experiment.
-    predates_level: bool,
     windows: Vec<windows::Window>,
     skewed_segment: Option<SkewedSegment>,
 }
@@ -246,8 +241,6 @@ impl Material {
             log_time_ms: state.log_time_ms(),
             phases: phases::of(state, view.experiment.number),
             moved_users: state.moved_users(view.experiment.number),
-            predates_level: state.rules_version() >= levels::PHASES_RULES
-                && view.experiment.rules_version < levels::PHASES_RULES,
             windows: windows::of(state, environment, &view),
             skewed_segment: skew::in_ledger(state, &view),
             view,
@@ -279,7 +272,6 @@ impl Material {
     }
 
     /// Puts the history's segments into an analysis and its result, if it has any to search. It blocks.
-    #[doc(hidden)]
     pub fn add_history_segments(
         &self,
         automation: &crate::Automation,
@@ -389,13 +381,11 @@ impl Material {
         let mut findings = self.look.findings(&self.view);
         external::adjust(&self.view, &mut findings);
         findings.extend(phases::moved(&self.view, self.moved_users));
-        if self.predates_level {
-            findings.extend(windows::older_rules(
-                &self.view,
-                &self.windows,
-                self.log_time_ms,
-            ));
-        }
+        findings.extend(windows::without_phases(
+            &self.view,
+            &self.windows,
+            self.log_time_ms,
+        ));
         findings
     }
 }
@@ -486,7 +476,7 @@ fn analyze(
             .any(|input| input.metric == metric.name && is_non_negative(&outcome.inputs, input))
     };
 
-    let made = report_with_bounds(&seen, &question, non_negative)
+    let made = report(&seen, &question, non_negative)
         .map_err(|failure| refusal::invalid("method", "", failure.message))?;
     let mut answer = message::of(&made, &question, view, traffic);
     for ((arm, variant_result), decision) in (1..).zip(&result.variants).zip(&mut answer.decisions)

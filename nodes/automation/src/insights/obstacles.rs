@@ -80,7 +80,6 @@ struct Obstacles {
 }
 
 /// What to ask the nodes about an experiment's flag. Their users are needed only if the flag has something to replay.
-#[doc(hidden)]
 #[must_use]
 pub fn question(core: &Core, environment: &str, id: &str) -> Question {
     let flag = core.replica.read(|state| {
@@ -169,7 +168,6 @@ pub fn points(core: &Core, environment: &str, id: &str) -> Vec<Point> {
 }
 
 /// As [`points`], with the nodes' answers to [`question`].
-#[doc(hidden)]
 pub fn points_with(core: &Core, gathered: &Gathered, environment: &str, id: &str) -> Vec<Point> {
     let Some(experiment) = core.replica.read(|state| state.experiment(environment, id)) else {
         return Vec::new();

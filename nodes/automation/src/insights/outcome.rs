@@ -1,9 +1,12 @@
 //! Completes an experiment's result with what only a node knows: its state and the checks of its flag.
 
 use featureops_decision::analysis::winners_curse::planning_lift;
-use featureops_decision::hygiene::Finding;
-use featureops_decision::internal::is_crossing_a_fault;
-use featureops_decision::internal::result::{Context, Judgement, is_from_history, judge_in};
+use featureops_decision::finding::Finding;
+use featureops_decision::hygiene::is_crossing_a_fault;
+use featureops_decision::inputs::{auto_promotes, is_from_history};
+use featureops_decision::result::Judgement;
+use featureops_decision::result::findings::Context;
+use featureops_decision::result::judge_in;
 use featureops_proto::internal::number::lift as percent;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::words::{FindingId, VerdictWord};
@@ -388,11 +391,7 @@ pub(super) fn is_exhausted(view: &ExperimentView, result: &ExperimentResult) -> 
 /// Names no command, because the console shows it too.
 fn action(view: &ExperimentView, found: &Judgement) -> String {
     let result = &found.result;
-    let is_automatic = view
-        .inputs
-        .optimizer
-        .as_ref()
-        .is_some_and(|optimizer| optimizer.auto_promote);
+    let is_automatic = auto_promotes(&view.inputs);
     let has_ended_elsewhere = view
         .experiment
         .external

@@ -1,6 +1,6 @@
 //! The frozen results of an experiment's earlier phases.
 
-use featureops_decision::hygiene::Finding;
+use featureops_decision::finding::Finding;
 use featureops_proto::internal::words::FindingId;
 use featureops_proto::log::PhaseRecord;
 use featureops_proto::timestamp_if_set;

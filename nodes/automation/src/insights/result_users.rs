@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 
 use featureops_core::ingest::fixed_point::one;
-use featureops_decision::internal::result::is_from_history;
+use featureops_decision::inputs::is_from_history;
 use featureops_evaluation::UnitKey;
-use featureops_history::query::SampledUser;
+use featureops_history::sample::SampledUser;
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{Experiment, ExperimentResult, MetricInput, Stratum};
 use featureops_proto::{Collection, Name};

@@ -1,7 +1,7 @@
 //! The segment behind a sample ratio mismatch, from the history or from the ledger's sample.
 
-use featureops_decision::internal::skewed_segment;
 use featureops_decision::sample_ratio;
+use featureops_decision::skew::skewed_segment;
 use featureops_proto::v1::SkewedSegment;
 use featureops_proto::{Collection, Name};
 use featureops_state::{ExperimentView, State};

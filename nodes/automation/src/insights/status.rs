@@ -2,12 +2,14 @@
 
 use featureops_core::replication::replica::Replica;
 use featureops_core::request;
-use featureops_decision::internal::result::{
-    Judgement, exclusion_block, is_balanced, missed_events, next_promotion_step,
-};
-use featureops_decision::policy::engine::Evidence;
-use featureops_decision::policy::promotion::Step;
-use featureops_decision::policy::{bandit, ramp, thompson};
+use featureops_decision::assessment::Assessment;
+use featureops_decision::inputs::{has_phases, is_balanced};
+use featureops_decision::policies::evidence::Evidence;
+use featureops_decision::policies::promotion::{Step, next_for as next_promotion_step};
+use featureops_decision::policies::{bandit, ramp};
+use featureops_decision::result::Judgement;
+use featureops_decision::result::excluded::block as exclusion_block;
+use featureops_decision::result::findings::missed_events;
 use featureops_decision::{blocks, sample_ratio};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::timestamp_if_set;
@@ -22,6 +24,9 @@ use featureops_text::format::share_text;
 
 use super::outcome::Outcome;
 use super::{Material, hygiene, phases};
+
+/// The basis points by which a policy's wish must exceed the cap before the status names it.
+const NOTABLE_EXCESS: u32 = 50;
 
 /// The status; nothing when there is no such experiment.
 #[must_use]
@@ -68,10 +73,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         }
     }
 
-    let judged = outcome
-        .as_ref()
-        .map(|outcome| &outcome.found)
-        .filter(|_| view.inputs.optimizer.is_some());
+    let judged = outcome.as_ref().map(|outcome| &outcome.found);
 
     let running = judged.filter(|_| view.experiment.state() == experiment::State::Running);
     let evidence = judged.and_then(|found| Evidence::of(&view.inputs, &found.assessment));
@@ -119,18 +121,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
 
 /// The ledger's totals of each arm, with the result's means.
 pub(super) fn arms(view: &ExperimentView, outcome: Option<&Outcome>) -> Vec<ArmStatus> {
-    let beliefs = match outcome.filter(|_| view.inputs.optimizer.is_some()) {
-        Some(outcome) => outcome
-            .found
-            .assessment
-            .beliefs
-            .as_ref()
-            .map(|beliefs| beliefs.p_best.clone()),
-        None => thompson::beliefs(&view.inputs)
-            .ok()
-            .flatten()
-            .map(|(best, _)| best),
-    };
+    let beliefs = outcome.and_then(|outcome| outcome.found.assessment.beliefs.as_ref());
 
     let compared: Vec<_> = outcome
         .iter()
@@ -171,8 +162,7 @@ pub(super) fn arms(view: &ExperimentView, outcome: Option<&Outcome>) -> Vec<ArmS
                     units: totals.units,
                     metrics: view.metrics.iter().map(metric).collect(),
                     probability_best: beliefs
-                        .as_ref()
-                        .and_then(|beliefs| beliefs.get(index).copied()),
+                        .and_then(|beliefs| beliefs.p_best.get(index).copied()),
                     established: arm.established,
                 }
             });
@@ -255,6 +245,11 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>, awaited: Vec<Strin
         }
     }
 
+    if !has_phases(&view.inputs) {
+        reasons
+            .push("a person approves every change, until the experiment is restarted".to_owned());
+    }
+
     // A cool-down takes at most 30 days, and a guardrail's hold has no set end.
     if view.cool_down_until_ms - view.inputs.log_time_ms > 31 * DAY_MS {
         reasons.push(featureops_text::internal::hints::GUARDRAIL_HOLDS.to_owned());
@@ -285,37 +280,30 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>, awaited: Vec<Strin
         );
     }
 
-    match judged {
-        None => reasons.extend(capped(&view.inputs)),
-        Some(judged) => {
-            let found = &judged.assessment;
+    if let Some(judged) = judged {
+        let found = &judged.assessment;
 
-            // A bandit that moves away from a worse arm is not blocked by it.
-            let ramp = view.inputs.policy() == Policy::Ramp;
-            let held = |arm| {
-                (ramp && found.is_held(arm)) || found.harms.iter().any(|harm| harm.arm == arm)
-            };
-            reasons.extend(
-                found
-                    .arms
-                    .iter()
-                    .filter(|verdict| held(verdict.arm))
-                    .map(|verdict| verdict.reason.clone()),
-            );
+        // A bandit that moves away from a worse arm is not blocked by it.
+        let ramp = view.inputs.policy() == Policy::Ramp;
+        let held =
+            |arm| (ramp && found.is_held(arm)) || found.harms.iter().any(|harm| harm.arm == arm);
+        reasons.extend(
+            found
+                .arms
+                .iter()
+                .filter(|verdict| held(verdict.arm))
+                .map(|verdict| verdict.reason.clone()),
+        );
 
-            if ramp && !held(1) && judged.holds_ramp() {
-                reasons.push(
-                    "the ramp is held: the treatment looks worse than control so far".to_owned(),
-                );
-            }
+        if ramp && !held(1) && judged.holds_ramp() {
+            reasons
+                .push("the ramp is held: the treatment looks worse than control so far".to_owned());
+        }
 
-            if is_balanced(&view.inputs) {
-                reasons.extend(reached_cap(&view.inputs));
-            } else if view.inputs.policy() == Policy::Thompson
-                && let Ok(Some(wanted)) = bandit::allocation(&view.inputs, found)
-            {
-                reasons.extend(cap_text(&view.inputs, &wanted));
-            }
+        if is_balanced(&view.inputs) {
+            reasons.extend(reached_cap(&view.inputs));
+        } else if view.inputs.policy() == Policy::Thompson {
+            reasons.extend(capped(&view.inputs, found));
         }
     }
 
@@ -331,14 +319,6 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>, awaited: Vec<Strin
     }
 
     reasons
-}
-
-/// The cap on new arms, where it is what keeps the policy from giving them more.
-fn capped(inputs: &DecisionInputs) -> Option<String> {
-    let Ok(thompson::Verdict::Stay(_, Some(allocation))) = thompson::decide(inputs) else {
-        return None;
-    };
-    cap_text(inputs, &allocation)
 }
 
 fn new_weight(inputs: &DecisionInputs, weights: &[u32]) -> u32 {
@@ -361,12 +341,13 @@ fn reached_cap(inputs: &DecisionInputs) -> Option<String> {
     })
 }
 
-fn cap_text(inputs: &DecisionInputs, allocation: &thompson::Allocation) -> Option<String> {
+/// The cap on new arms, where it is what keeps the policy from giving them more.
+fn capped(inputs: &DecisionInputs, assessment: &Assessment) -> Option<String> {
+    let allocation = bandit::allocation(inputs, assessment).ok()??;
     let new = |weights: &[u32]| new_weight(inputs, weights);
     let wanted = new(&allocation.unbounded);
     let cap = inputs.new_arm_cap_basis_points;
-    let held = new(&allocation.weights) == cap
-        && wanted > cap.saturating_add(thompson::MOVE_MIN_BASIS_POINTS);
+    let held = new(&allocation.weights) == cap && wanted > cap.saturating_add(NOTABLE_EXCESS);
     held.then(|| {
         format!(
             "new-arm cap: new variants are limited to {} of traffic and would otherwise get {}",
@@ -405,6 +386,8 @@ fn totals_of(metric: &MetricInput, arm: &ArmTotals) -> MetricTotals {
 
 #[cfg(test)]
 mod tests {
+    use featureops_decision::result::assess;
+
     use super::*;
 
     #[test]
@@ -450,6 +433,7 @@ mod tests {
             ..DecisionInputs::default()
         };
 
+        let capped = |inputs: &DecisionInputs| capped(inputs, &assess(inputs).unwrap());
         let said = capped(&inputs).unwrap();
         assert!(
             said.starts_with(
@@ -458,10 +442,10 @@ mod tests {
             "{said}"
         );
 
-        // Below its cap it moves; and where nothing wants more, nothing is held back.
-        inputs.weights = vec![9_500, 500];
+        // Where nothing wants more, or nothing is capped, nothing is held back.
+        inputs.strata[0].arms[1] = arm(1_000, 20);
         assert_eq!(capped(&inputs), None);
-        inputs.weights = vec![8_000, 2_000];
+        inputs.strata[0].arms[1] = arm(1_000, 150);
         inputs.arms[1].established = true;
         assert_eq!(capped(&inputs), None);
     }

@@ -198,8 +198,7 @@ fn add_evidence(
         (Subject::Experiment, Reason::Paused) => {
             let experiment = state.experiment(environment, id)?;
             concern.summary = format!("{id} is paused");
-            concern.detail =
-                pause::who_is_served(&experiment, state.feature_level(), str::to_owned);
+            concern.detail = pause::who_is_served(&experiment, str::to_owned);
         }
         (Subject::Experiment, Reason::VariantsEdited) => {
             concern.summary = format!("{id} {}", Problem::Blocked.code_and_words().1);

@@ -1,6 +1,7 @@
 //! Findings about attribution windows that a result does not cover.
 
-use featureops_decision::hygiene::Finding;
+use featureops_decision::finding::Finding;
+use featureops_decision::inputs::has_phases;
 use featureops_proto::internal::words::FindingId;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment;
@@ -26,8 +27,12 @@ pub fn of(state: &State, environment: &str, view: &ExperimentView) -> Vec<Window
     windows.collect()
 }
 
-/// For an experiment that started below feature level 5, while its result can still change.
-pub fn older_rules(view: &ExperimentView, windows: &[Window], now_ms: i64) -> Option<Finding> {
+/// For an experiment without phases, while its result can still change.
+pub fn without_phases(view: &ExperimentView, windows: &[Window], now_ms: i64) -> Option<Finding> {
+    if has_phases(&view.inputs) {
+        return None;
+    }
+
     let longest_ms = windows
         .iter()
         .map(|window| window.seconds * 1_000)
@@ -40,14 +45,14 @@ pub fn older_rules(view: &ExperimentView, windows: &[Window], now_ms: i64) -> Op
         .is_some_and(|end| now_ms < unix_ms(&end).saturating_add(longest_ms));
 
     let text = match view.experiment.state() {
-        experiment::State::Running => {
-            "it started below feature level 5, so its recommendation counts users who have not had time to convert and can \
-             favor a variant that only converts sooner; wait for the metric's window before you ship. After a stop, \
-             later events still count and dilute the result"
+        experiment::State::Running | experiment::State::Paused | experiment::State::Tripped => {
+            "Restart this experiment: stop it, and start a new one. An early release started it, so its result counts users \
+             whose window is still open, and can favor a variant that only converts sooner. Until then guardrails act as \
+             usual, and a person must approve new shares and a winner"
         }
         experiment::State::Stopped if is_open => {
-            "it started below feature level 5, so events after its stop still count for each user's old variant and \
-             can dilute the result; rely on the result at the time of the stop"
+            "An early release started this experiment, so events after its stop still count for each user's old variant \
+             and can dilute the result. Rely on the result at the time of the stop"
         }
         _ => return None,
     };

@@ -102,7 +102,6 @@ fn is_outdated(state: &State, environment: &str, experiment: &str, uplift: &Upli
 }
 
 /// The stored report that stays until a new run succeeds. One about other users does not.
-#[doc(hidden)]
 #[must_use]
 pub fn kept_report(state: &State, environment: &str, experiment: &str) -> Option<UpliftReport> {
     let uplift = state.stored::<Uplift>(environment, experiment)?.value;

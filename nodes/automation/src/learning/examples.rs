@@ -502,7 +502,7 @@ pub fn rollouts(state: &State) -> Vec<Rollout> {
 
 #[cfg(test)]
 mod tests {
-    use featureops_state::learning::HOUR_MS;
+    use featureops_proto::internal::units::HOUR_MS;
 
     use super::*;
 

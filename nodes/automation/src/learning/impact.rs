@@ -6,12 +6,12 @@ mod revenue_sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::gather::{Gathered, Question, gap_messages, gaps_text};
+use featureops_core::gather::{Gathered, gap_messages, gaps_text};
 use featureops_core::usage::rule_attributes::covers;
 use featureops_core::usage::sample::Replayable;
 use featureops_core::usage::{read, sample};
 use featureops_core::{Core, refusal};
-use featureops_decision::moments::{self, Scope};
+use featureops_decision::moments;
 use featureops_learning::Kind;
 use featureops_learning::impact::{
     self, Change, Knowledge, MIN_SAMPLED_USERS, Metric, Reach, Replayed,
@@ -163,7 +163,7 @@ fn baseline_in(
         .replica
         .read(|state| state.experiment_view(environment, id))?;
     let input = view.metrics.iter().find(|input| input.metric == key)?;
-    let tables = moments::both(&view.inputs, input, Scope::Generation).ok()?;
+    let tables = moments::both(&view.inputs, input).ok()?;
     let control = || tables.plain.strata.iter().filter_map(|cells| cells.first());
     let users: f64 = control().map(|cell| cell.units).sum();
     if users < 2.0 {
@@ -619,43 +619,14 @@ fn check(core: &Core, environment: &str, request: &AssessImpactRequest) -> Resul
         .map_or(Ok(()), |key| Err(refusal::not_found("guardrails", key)))
 }
 
-/// An assessment from this node's sample alone, and without the event history.
-///
-/// # Errors
-/// The draft, the stages or a guardrail is invalid.
-pub fn assess(
-    core: &Core,
-    environment: &str,
-    current: &Flag,
-    request: AssessImpactRequest,
-) -> Result<ImpactAssessment, Status> {
-    assess_with(core, &History::default(), environment, current, request)
-}
-
 /// Predicts what a draft of a flag would do: whom it reaches, its risk, and the stages to roll it out in.
 ///
-/// It reads only this node's sample. `current` may come from [`draft::before_creation`]. The call blocks, so run it
-/// beside the async runtime.
+/// `gathered` holds the nodes' answers to [`Question::replay`]. `current` may come from [`draft::before_creation`].
+/// The call blocks, so run it beside the async runtime.
 ///
 /// # Errors
 /// The draft, the stages or a guardrail is invalid, or the named revenue has no recorded values.
-pub fn assess_with(
-    core: &Core,
-    history: &History,
-    environment: &str,
-    current: &Flag,
-    request: AssessImpactRequest,
-) -> Result<ImpactAssessment, Status> {
-    let local = Gathered::local(core, &Question::replay(environment, key_of(current)));
-    assess_gathered(core, history, &local, environment, current, request)
-}
-
-/// As [`assess_with`], with the nodes' answers to [`Question::replay`].
-///
-/// # Errors
-/// As there.
-#[doc(hidden)]
-pub fn assess_gathered(
+pub fn assess(
     core: &Core,
     history: &History,
     gathered: &Gathered,

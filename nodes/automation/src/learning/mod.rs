@@ -1,6 +1,5 @@
 //! Connects the models of `featureops_learning` to the cluster: their inputs, their training and their storage.
 
-#[doc(hidden)]
 pub mod advice;
 pub mod draft;
 mod examples;

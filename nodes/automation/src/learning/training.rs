@@ -21,7 +21,7 @@ use featureops_proto::timestamp;
 use featureops_proto::v1::training_run::State as RunState;
 use featureops_proto::v1::{self, TrainingRun};
 use featureops_state::State;
-use featureops_state::store::{CLUSTER, Resource as _, put_record};
+use featureops_state::store::{CLUSTER, put_record};
 use tonic::Status;
 
 use super::{examples, millis, models};
@@ -167,9 +167,7 @@ impl Trainer {
         let replica = &self.core.replica;
         let kind = self.kind;
         let node = replica.health().node;
-        if models::learner_node(replica, kind) != Some(node)
-            || replica.read(State::feature_level) < v1::Model::LEVEL
-        {
+        if models::learner_node(replica, kind) != Some(node) {
             return Ok(None);
         }
 

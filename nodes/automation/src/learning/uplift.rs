@@ -176,7 +176,6 @@ impl Plan {
 /// Names the features that differ between the variants, because a variant has probably changed them.
 ///
 /// They are left out, unless `are_chosen` says that a person named them, or no others are left.
-#[doc(hidden)]
 pub fn screen_features(data: &mut Data, options: &Options, are_chosen: bool) -> Vec<String> {
     let threshold = sample_ratio::ALPHA / data.features.len().max(1) as f64;
     let p_values: Vec<Option<f64>> = data

@@ -1,26 +1,26 @@
 //! Gathers the metrics, baselines, segments and traffic that a design from a goal needs.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::cmp::Reverse;
 use std::sync::Arc;
 
 use featureops_core::gather::{Gathered, Question, Wait, gaps_text, gather};
 use featureops_core::{offload, refusal};
-use featureops_decision::analysis::running::baseline;
-use featureops_decision::follow_up;
-use featureops_history::query::Sample;
+use featureops_decision::estimator::ledger::baseline;
+use featureops_decision::result::users::counted_in_ledger;
+use featureops_history::sample::Sample;
 use featureops_memory::design::{Environment, FROM_HISTORY, Observed};
 use featureops_memory::opportunities::segment_baselines;
 use featureops_memory::{Memory, Query};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{
-    DecisionInputs, DesignExperimentRequest, Experiment, ExperimentSummary, GoalDesign, Metric,
-    MetricInput,
+    DesignExperimentRequest, Experiment, ExperimentSummary, GoalDesign, Metric, MetricInput,
 };
 use featureops_proto::{Collection, environment_of, id_of, unix_ms};
 use featureops_state::State;
 use featureops_text::internal::ratio::window_owner;
-use featureops_text::window::{WAITING_RULES, window_seconds, window_text, with_wait};
+use featureops_text::window::{window_seconds, window_text, with_wait};
 use tonic::Status;
 
 use super::{current, invalid, summary};
@@ -96,13 +96,11 @@ pub(super) async fn with_ideas(
         design
             .notes
             .extend(note.into_iter().chain(found.take().notes));
-        if state.rules_version() >= WAITING_RULES {
-            let metric = metrics
-                .iter()
-                .find(|metric| id_of(&metric.name, Collection::Metrics) == design.metric);
-            let counted = metric.map(|metric| window_owner(metric, &metrics));
-            add_wait(&mut design, &counted.cloned().unwrap_or_default());
-        }
+        let metric = metrics
+            .iter()
+            .find(|metric| id_of(&metric.name, Collection::Metrics) == design.metric);
+        let counted = metric.map(|metric| window_owner(metric, &metrics));
+        add_wait(&mut design, &counted.cloned().unwrap_or_default());
 
         Ok(design)
     };
@@ -204,12 +202,15 @@ async fn ideas(
         .to_string();
     let reply = automation
         .llm
-        .chat_or_explain(featureops_llm::Prompt {
-            system: INSTRUCTIONS.to_owned(),
-            user,
-            schema,
-            max_tokens: 1_024,
-        })
+        .chat(
+            Vec::new(),
+            featureops_llm::Prompt {
+                system: INSTRUCTIONS.to_owned(),
+                user,
+                schema,
+                max_tokens: 1_024,
+            },
+        )
         .await?;
 
     let ideas = reply
@@ -461,17 +462,10 @@ fn measure(
 
     let traffic = Traffic::until(state, environment, id, &view, end_ms);
     let kept = view.kept;
-    let inputs = match follow_up::reading(&view.inputs)
-        .ok()
-        .flatten()
-        .filter(|_| complete)
-    {
-        Some(reading) if reading.is_early() => return None,
-        Some(reading) => reading.inputs().clone(),
-        None => DecisionInputs {
-            strata: view.strata.clone(),
-            ..view.inputs.clone()
-        },
+    let inputs = match counted_in_ledger(&view.inputs) {
+        Ok(counted) if complete && counted.is_early => return None,
+        Ok(counted) if complete => counted.inputs,
+        _ => Cow::Borrowed(&view.inputs),
     };
 
     let measured = |input: &MetricInput| {

@@ -102,7 +102,6 @@ impl Cache {
 }
 
 /// Why this node cannot search by meaning, and what to do. `None` if it can.
-#[doc(hidden)]
 #[must_use]
 pub fn why_unavailable(automation: &Automation) -> Option<String> {
     let model = search_model::describe(automation);
@@ -301,7 +300,6 @@ pub async fn closest(
 }
 
 /// As [`closest`], with a note if some or all texts were not compared by meaning.
-#[doc(hidden)]
 pub async fn closest_with_note(
     automation: &Arc<Automation>,
     query: &str,
@@ -325,23 +323,6 @@ pub async fn closest_with_note(
         .into_iter()
         .filter(|(_, cosine)| *cosine >= min_cosine);
     (close.map(|(at, _)| at).take(5).collect(), note)
-}
-
-/// Lets each forecast read its text, with embeddings if all that are needed are ready. If they are not, a note says why.
-///
-/// # Errors
-/// Training crashed.
-pub async fn read_texts(
-    automation: &Arc<Automation>,
-    memory: &Arc<Memory>,
-    forecasts: Vec<(String, MemoryForecast)>,
-) -> Result<(Vec<MemoryForecast>, Option<String>), Status> {
-    let texts = forecasts
-        .into_iter()
-        .map(|(text, base_rate)| (text, Some(base_rate)));
-    let (forecasts, note) = forecast_texts(automation, memory, texts.collect(), false).await?;
-
-    Ok((forecasts.into_iter().flatten().collect(), note))
 }
 
 /// Embeds the texts, and those of the history if a model must still learn from them.

@@ -3,18 +3,12 @@
 mod baseline;
 pub mod design;
 pub mod embeddings;
-#[doc(hidden)]
 pub mod imports;
-#[doc(hidden)]
 pub mod losses;
-#[doc(hidden)]
 pub mod proposals;
-#[doc(hidden)]
 pub mod query;
 pub mod search;
-#[doc(hidden)]
 pub mod search_model;
-#[doc(hidden)]
 pub mod summary;
 pub mod text;
 pub mod variations;
@@ -24,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_core::{offload, refusal};
-use featureops_memory::{Memory, patterns};
+use featureops_memory::Memory;
 use featureops_proto::ErrorCode;
 use featureops_proto::v1::{
     Experiment, ExperimentOutcome, ExperimentSummary, LiftPrior, MemoryEntry, MemoryForecast,
@@ -61,13 +55,11 @@ struct PriorFailure {
 
 impl Cache {
     /// Keeps this model's embeddings in a file, so that a restart need not compute them again.
-    #[doc(hidden)]
     pub fn store_in(&self, path: std::path::PathBuf, model: String) {
         self.embeddings.file.get_or_init(|| (path, model));
     }
 
     /// Names the folder for the built-in embedding model, in case a person turns search by meaning on.
-    #[doc(hidden)]
     pub fn download_into(&self, folder: std::path::PathBuf) {
         self.files.folder.get_or_init(|| folder);
     }
@@ -216,30 +208,4 @@ pub async fn prior(
     memory
         .forecast(&describe(experiment), &experiment.primary_metric)
         .map(lift_prior)
-}
-
-/// The prior of each arm after control. Empty without enough history, or if the memory cannot be built.
-pub async fn arm_priors(
-    automation: &Arc<Automation>,
-    environment: &str,
-    experiment: &Experiment,
-) -> Vec<LiftPrior> {
-    let Some(memory) = for_prior(automation, environment).await else {
-        return Vec::new();
-    };
-    let shared = memory.pattern_of(&describe(experiment));
-    let forecasts = experiment.arms.iter().skip(1).filter_map(|arm| {
-        let arm_pattern =
-            patterns::of_variant(&arm.variant).unwrap_or_else(|| memory.pattern_of(&arm.variant));
-        memory.forecast_pattern(
-            if arm_pattern == patterns::OTHER {
-                shared
-            } else {
-                arm_pattern
-            },
-            &experiment.primary_metric,
-        )
-    });
-
-    forecasts.map(lift_prior).collect()
 }

@@ -205,7 +205,6 @@ pub(super) struct Kept {
 }
 
 /// Keeps the plan that a language model wrote for a sentence.
-#[doc(hidden)]
 pub fn keep_plan(
     automation: &Automation,
     reader: &Principal,
@@ -222,7 +221,6 @@ pub fn keep_plan(
 }
 
 /// The latest plan that was kept for this reader and sentence.
-#[doc(hidden)]
 pub async fn kept_plan(
     automation: &Automation,
     reader: &Principal,
@@ -235,7 +233,6 @@ pub async fn kept_plan(
 }
 
 /// Forgets every plan for the sentence whose plan was applied, so that the sentence can be used again.
-#[doc(hidden)]
 pub fn forget_plan(automation: &Arc<Automation>, reader: &Principal, plan: &AskPlan) {
     let mut applied = Applied {
         reader: reader.clone(),

@@ -80,7 +80,6 @@ fn finish(mut lines: Vec<String>, notes: &[String]) -> String {
 }
 
 /// A variant's text or price, which a generated key such as `copy-7fa7fa` does not tell.
-#[doc(hidden)]
 pub fn telling_value(effect: &MemoryEffect) -> Option<String> {
     let text = value_text(effect.value.as_ref()?);
     let is_plain = ["true", "false", effect.variant.as_str()].contains(&text.trim_matches('"'));
@@ -196,8 +195,7 @@ pub fn matches(found: &MemoryMatches) -> String {
         let experiments = found.matches.len() as u64 + u64::from(found.omitted);
         lines.push(String::new());
 
-        // A node of an older release counts only variants.
-        if experiments > 1 && (found.won_experiments > 0 || found.wins == 0) {
+        if experiments > 1 {
             let won = found.won_experiments;
             lines.push(format!(
                 "{won} of {which} {experiments} experiments had a winner."
@@ -274,14 +272,12 @@ pub fn design(design: &GoalDesign) -> String {
 }
 
 /// The option that names these ideas, after a space. Empty unless a model proposed one, since others can be computed again.
-#[doc(hidden)]
 pub fn design_option(design: &GoalDesign) -> String {
     let has_model = design.hypotheses.iter().any(|idea| idea.source == "model");
     proposal_option(&design.proposal, has_model)
 }
 
 /// As [`design_option`].
-#[doc(hidden)]
 pub fn variations_option(set: &VariationSet) -> String {
     let has_model = set
         .variations
@@ -299,7 +295,6 @@ fn proposal_option(id: &str, has_model: bool) -> String {
 }
 
 /// How to follow the notes of these variations on the command line.
-#[doc(hidden)]
 #[must_use]
 pub fn variations_hint(set: &VariationSet) -> Option<String> {
     let mut notes = set.notes.iter();

@@ -140,7 +140,7 @@ async fn propose(automation: &Automation, brief: &VariationBrief) -> Result<Vec<
             propose_images(automation, brief).await
         }
         Kind::Copy | Kind::Price | Kind::Layout if automation.llm.has_chat() => {
-            let reply = automation.llm.chat_or_explain(prompt(brief)).await?;
+            let reply = automation.llm.chat(Vec::new(), prompt(brief)).await?;
             let values = reply
                 .get("variations")
                 .and_then(serde_json::Value::as_array)

@@ -1,12 +1,11 @@
 //! Notices when replacing loads contradict the result with which an experiment ended.
 
-use featureops_decision::internal::result::{contradicts, judge};
-use featureops_proto::internal::levels;
+use featureops_decision::result::coverage::contradicts;
+use featureops_decision::result::judge;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{HistorySums, MetricResult, MetricSums, ReplacedRows};
 use featureops_state::State;
-use featureops_state::loads::TABLES_LEVEL;
 use featureops_state::results::JudgedPhase;
 use featureops_text::internal::result::metric_key;
 
@@ -97,13 +96,12 @@ pub(super) fn note(
     sums: &mut HistorySums,
     scanned: &[MetricSums],
 ) {
-    if phase.closed_ms == 0 || !phase.is_last || state.feature_level() < TABLES_LEVEL {
+    if phase.closed_ms == 0 || !phase.is_last {
         return;
     }
     let Some(mut results) = replaced_results(state, phase, scanned) else {
         return;
     };
-    results.retain(|row| is_primary(row) || state.feature_level() >= levels::ALL_METRICS_CORRECTED);
     if results.is_empty() {
         return;
     }

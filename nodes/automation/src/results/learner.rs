@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_actors::supervisor::{self, Task};
-use featureops_decision::internal::result::awaits_fresh_sums;
+use featureops_decision::policies::promotion::awaits_fresh_sums;
 use featureops_proto::v1::ReplacedRows;
 use featureops_state::State;
 use featureops_state::results::JudgedPhase;

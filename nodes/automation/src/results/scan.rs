@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use featureops_history::source::Progress;
 use featureops_proto::v1::{HistorySums, LoadedEvent, LoadedExperiment, MetricSums, ReplacedRows};
+use featureops_state::State;
 use featureops_state::results::JudgedPhase;
-use featureops_state::{AUTOPILOT_LEVEL, State};
 
 use super::{Need, corrections, is_finished, stored};
 use crate::Automation;
@@ -137,9 +137,7 @@ fn search_segments(
         return false;
     }
 
-    sums.skewed_segment = (state.feature_level() >= AUTOPILOT_LEVEL)
-        .then(|| skew::in_history(automation, state, material.view()))
-        .flatten();
+    sums.skewed_segment = skew::in_history(automation, state, material.view());
     sums.segments = result
         .filter(|_| !skew::has_mismatch(material.view()))
         .map(|result| material.notable_segments(automation, state, &result))

@@ -20,6 +20,7 @@ use featureops_actors::ports::{
 use featureops_actors::supervisor::{Restarts, Supervisor, Wrapper, idle};
 use featureops_cluster::{Environment, Health};
 use featureops_core::access::caller;
+use featureops_core::refusal;
 use featureops_core::replication::replica::Replica;
 use featureops_decision::owner::{FrozenView, Recent};
 use featureops_proto::log::assign_owners::Assignment;
@@ -237,7 +238,7 @@ async fn claim(replica: &Replica, health: &Health, running: &[Owned], claimed: &
         entry::Command::AssignOwners(AssignOwners { assignments }),
     );
 
-    match replica.propose(entry.encode_to_vec()).await {
+    match replica.propose(&entry).await {
         Ok((_, reply)) => match reply.result {
             Some(reply::Result::Refusal(refusal)) => {
                 tracing::warn!(
@@ -269,14 +270,15 @@ impl Proposer for LogProposer {
                 ..Default::default()
             };
 
-            let answered =
-                tracing::Instrument::instrument(replica.propose(entry.encode_to_vec()), span).await;
+            let answered = tracing::Instrument::instrument(replica.propose(&entry), span).await;
             match answered.map(|(_, reply)| reply.result) {
                 Ok(Some(reply::Result::Done(_))) => Answer::Accepted,
                 // A code of another release stops growth for a while, as any refusal that a newer view does not cure.
                 Ok(Some(reply::Result::Refusal(refusal))) => Answer::Refused(
                     ErrorCode::parse(&refusal.code).unwrap_or(ErrorCode::WrongState),
                 ),
+                // Repeating it would keep the owner from a rollback, which the cluster does take.
+                Err(refusal::Failure::Upgrading) => Answer::Refused(ErrorCode::WrongState),
                 // Not proposed at all is the same to an owner: it repeats the sequence, which the log answers once.
                 Ok(_) | Err(_) => Answer::Unknown,
             }
@@ -374,7 +376,9 @@ impl Compute for Beside {
 #[must_use]
 pub fn replay(recorded: v1::Decision) -> v1::ReplayDecisionResponse {
     let replayed = match recorded.guard {
-        Some(_) => featureops_guard::policy::replay(&recorded),
+        Some(_) => {
+            featureops_guard::actions::replay::replay(&recorded).map_err(|error| error.to_string())
+        }
         None => featureops_decision::replay::replay(&recorded).map_err(|error| error.to_string()),
     };
     v1::ReplayDecisionResponse {

@@ -9,8 +9,7 @@
 //! leader that is none any more says nothing: marks and assignments are never handed to the next one, and what was decided on an epoch that has passed is passed over. Who may not keep an owner loses it at once, all of them in one command; what moves only for a better spread moves
 //! 64 a second.
 //!
-//! A cluster that never had a second member, or whose feature level is from before marks, has none, and none of this: its leader
-//! claims what there is (`owners.rs`).
+//! A cluster that never had a second member has no marks, and none of this: its leader claims what there is (`owners.rs`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -31,7 +30,6 @@ use featureops_proto::v1::member::Mark;
 use featureops_state::State;
 use featureops_state::liveness::{Heard, LOOK_MS, Watch};
 use featureops_state::placement::{self, MAX_ASSIGNMENTS, Move, Owned, SPREAD_MOVES_A_SECOND};
-use prost::Message as _;
 use tokio::time::Instant;
 
 use crate::tasks::owners::Bell;
@@ -101,8 +99,6 @@ struct Leader {
 struct Noted {
     members: Vec<(u64, u64)>,
     marks: BTreeMap<u64, LivenessRecord>,
-    /// Whether every member's release knows marks.
-    known: bool,
 }
 
 /// Places owners while this node leads, until it is dropped.
@@ -153,11 +149,10 @@ impl Leader {
                     .map(|member| (member.node, member.incarnation))
                     .collect(),
                 marks: state.liveness().clone(),
-                known: state.may_hold_marks(),
             }
         });
 
-        if !noted.known || (noted.members.len() < 2 && noted.marks.is_empty()) {
+        if noted.members.len() < 2 && noted.marks.is_empty() {
             return;
         }
         let now_ms = self.clock.monotonic_ms();
@@ -275,7 +270,7 @@ impl Leader {
     }
 
     async fn propose(&self, entry: Entry, otherwise: &'static str) {
-        match self.replica.propose_here(entry.encode_to_vec()).await {
+        match self.replica.propose_here(&entry).await {
             Ok((_, reply)) => {
                 if let Some(reply::Result::Refusal(refusal)) = reply.result {
                     tracing::warn!(
@@ -350,7 +345,7 @@ pub async fn leave(replica: &Replica) {
 
     let said = marks(vec![left], &caller::system(PRINCIPAL));
     let gone = async {
-        if let Err(failure) = replica.propose(said.encode_to_vec()).await {
+        if let Err(failure) = replica.propose(&said).await {
             tracing::info!(?failure, "shutting down without notifying peers");
             return;
         }

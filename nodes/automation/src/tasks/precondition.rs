@@ -12,10 +12,8 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Marks the schedules that a plan made.
 pub const SCHEDULE_PREFIX: &str = "ask-";
 /// Marks a later start or stage.
-#[doc(hidden)]
 pub const STAGE: &str = "-stage";
 /// Marks the end of a time limit.
-#[doc(hidden)]
 pub const END: &str = "-end";
 const ENABLES: &str = "-enable:";
 const DISABLES: &str = "-disable:";
@@ -35,20 +33,7 @@ fn fingerprint(flag: &Flag) -> String {
     format!("{:08x}", xxh3_64(&targeting.encode_to_vec()) as u32)
 }
 
-/// The id suffix of a change from `before` to `after`. Turning a flag off for everyone is unconditional.
-pub fn suffix(before: &Flag, after: &Flag, turns_off: bool) -> String {
-    if turns_off && after.rules.is_empty() {
-        return String::new();
-    }
-    format!(
-        "{}{}",
-        if turns_off { DISABLES } else { ENABLES },
-        fingerprint(before)
-    )
-}
-
 /// The rules that a change adds, alters or removes, as they are before and after it.
-#[doc(hidden)]
 #[must_use]
 pub fn edited_rules(change: &ScheduledChange) -> Vec<&Rule> {
     let Some((base, flag)) = change.base.as_ref().zip(change.flag.as_ref()) else {

@@ -21,7 +21,6 @@ use featureops_proto::v1::schedule::Action;
 use featureops_proto::{Collection, Name, timestamp};
 use featureops_state::{Effect, State};
 use featureops_text::span::moment_text;
-use prost::Message as _;
 use tokio::sync::Notify;
 
 /// Schedules looked at in one go.
@@ -89,7 +88,7 @@ async fn execute(replica: &Replica, schedule: &Schedule, rest: &[&Schedule]) {
     });
 
     let entry = caller::entry(caller::system("schedule"), command);
-    match replica.propose(entry.encode_to_vec()).await {
+    match replica.propose(&entry).await {
         Ok((_, reply)) => {
             if let Some(reply::Result::Refusal(refusal)) = reply.result {
                 let name = &schedule.name;

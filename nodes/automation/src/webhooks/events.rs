@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use featureops_core::{Core, offload, store};
 use featureops_proto::internal::audit::{AuditAction, detail};
+use featureops_proto::internal::names;
 use featureops_proto::internal::units::{DAY_MS, WEEK_MS};
 use featureops_proto::internal::words::ChangeKind;
-use featureops_proto::internal::{levels, names};
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::guard_coverage::Problem;
@@ -50,7 +50,7 @@ pub const TYPES: [&str; 22] = [
     "rollout.stage",
     "rollout.started",
 ];
-/// Further types, from feature level 5 on.
+/// The types of events about a guardrail's data.
 pub const GUARDRAIL_TYPES: &[&str] = &["guardrail.no_data", "guardrail.sample_mismatch"];
 /// The types of events about change requests.
 pub const CHANGE_TYPES: &[&str] = &[
@@ -61,8 +61,7 @@ pub const CHANGE_TYPES: &[&str] = &[
     "change.cancelled",
     "change.commented",
 ];
-/// Further types, from feature level 6 on.
-#[doc(hidden)]
+/// The types of events about a rollout in progress.
 pub const ROLLOUT_TYPES: &[&str] = &[
     "guardrail.dominant_user",
     "guardrail.undecided",
@@ -79,7 +78,6 @@ pub const ROLLOUT_TYPES: &[&str] = &[
     "rollout.stepped_back",
 ];
 /// The autopilot ended an experiment and kept control.
-#[doc(hidden)]
 pub const DECISION_STOP: &str = "decision.stop";
 /// The weekly stale-flag report, which its learner queues.
 pub const STALE_WEEKLY: &str = "stale.weekly";
@@ -196,7 +194,6 @@ fn of_entry(
     webhooks: &[Stored<Webhook>],
     records: &[AuditRecord],
 ) -> Vec<WebhookEvent> {
-    let is_told = state.feature_level() >= levels::CHANGES_TOLD;
     let cancels_request = records
         .iter()
         .any(|record| AuditAction::ChangeCancel.is_in(record));
@@ -205,7 +202,7 @@ fn of_entry(
     for record in records {
         // One message tells a flag's webhooks of all its schedules that the entry has cancelled.
         if AuditAction::ScheduleCancel.is_in(record)
-            && (!is_told || cancels_request || !cancelled_flags.insert(&record.flags))
+            && (cancels_request || !cancelled_flags.insert(&record.flags))
         {
             continue;
         }
@@ -224,9 +221,7 @@ fn of_entry(
             .collect();
     }
 
-    if is_told {
-        flag_changes::add(state, webhooks, records, &mut events);
-    }
+    flag_changes::add(state, webhooks, records, &mut events);
     events
 }
 
@@ -318,7 +313,7 @@ impl Audited<'_> {
                 })
             });
 
-        // Below feature level 10, a version has no position.
+        // A stored version may have no position.
         let (event_type, verb) = if has_completed || detail::completes_rollout(detail) {
             ("rollout.completed", "completed")
         } else {
@@ -550,7 +545,7 @@ fn of_blind_guard(stored: &Stored<GuardHealth>) -> Option<WebhookEvent> {
 
     let summary = format!(
         "A guardrail {verb} {flag}: {}.",
-        featureops_guard::text::problem(first)
+        featureops_guard::report::reasons::problem(first)
     );
 
     Some(event(

@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub use delivery::SECRET_PREFIX;
-#[doc(hidden)]
 pub use events::EXPERIMENT_STOP;
 pub use events::{
     CHANGE_TYPES, DECISION_STOP, GUARDRAIL_TYPES, ROLLOUT_TYPES, STALE_WEEKLY, TYPES,
@@ -21,12 +20,10 @@ pub use events::{
 use featureops_actors::supervisor::{Supervisor, Task, TaskSet, sleep};
 use featureops_core::replication::replica::Replica;
 use featureops_core::{Core, store};
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::{GuardHealth, Incident, Webhook, WebhookEvent};
 use featureops_state::State;
 use featureops_state::store::{ABSENT, put_record};
-#[doc(hidden)]
 pub use flag_changes::CHANGE_FLAG;
 use tonic::{Code, Status};
 
@@ -110,14 +107,12 @@ pub(crate) fn queue_command(
 
     // A change may have thousands of flags, and each webhook needs only one to select it.
     event.other_flags.clear();
-    if state.feature_level() >= levels::CHANGES_TOLD {
-        for webhook in state.stored_in::<Webhook>(environment, "") {
-            if flag_for(&webhook.value, &event).is_none() {
-                let mut named = webhook.value.flags.into_iter();
-                event
-                    .other_flags
-                    .extend(named.find(|flag| flags.contains(flag)));
-            }
+    for webhook in state.stored_in::<Webhook>(environment, "") {
+        if flag_for(&webhook.value, &event).is_none() {
+            let mut named = webhook.value.flags.into_iter();
+            event
+                .other_flags
+                .extend(named.find(|flag| flags.contains(flag)));
         }
     }
 
@@ -135,7 +130,7 @@ pub(crate) fn queue_command(
     }
     if let Some(found) = result::of(state, environment, &event) {
         event.summary = result::with_headline(&event.summary, &found);
-        event.result = (state.feature_level() >= featureops_state::results::LEVEL).then_some(found);
+        event.result = Some(found);
     }
 
     event.summary = event.summary.chars().take(MAX_SUMMARY_CHARACTERS).collect();

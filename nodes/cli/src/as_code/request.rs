@@ -1,6 +1,5 @@
 //! Turns a file's plan into its one change request, and reports what became of it.
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::token::adds;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::token::Role;
@@ -19,9 +18,6 @@ use super::{FileArgs, change_of, copies, exclusions, preview};
 use crate::change;
 use crate::listing::{MAX_LISTED, read_pages};
 
-/// The feature level from which the cluster records an applied file.
-const RECORD_LEVEL: u32 = levels::TEAMS;
-
 /// Refuses to create an environment by a slip of the hand, where no released file depends on that.
 fn check_environment(
     source: &Source,
@@ -35,8 +31,7 @@ fn check_environment(
         .any(|environment| environment == id)
         || id == featureops_proto::internal::PRODUCTION;
 
-    // A node of an earlier release lists only the first 100.
-    if exists || caller.environments.len() == 100 || source.environments.contains(id) {
+    if exists || source.environments.contains(id) {
         return Ok(());
     }
     if source.keeps_drift || args.file.is_dir() {
@@ -80,12 +75,6 @@ async fn make_plan<'a>(
 
     let caller = session.read(v1::GetCallerRequest {}).await?;
     check_environment(source, args, &caller, id)?;
-    if source.keeps_drift && caller.feature_level < RECORD_LEVEL {
-        let message = format!(
-            "'drift: keep' needs feature level {RECORD_LEVEL}; see 'featureops upgrade plan'"
-        );
-        return Err(Failure::new(Exit::Refused, message));
-    }
 
     let mut live = super::fetch(session).await?;
     let mut drift = None;
@@ -145,11 +134,7 @@ async fn make_plan<'a>(
         plan.notes.push(note);
     }
 
-    if let Some(drift) = plan
-        .drift
-        .as_mut()
-        .filter(|_| caller.feature_level >= featureops_state::changes::INTENT_LEVEL)
-    {
+    if let Some(drift) = &mut plan.drift {
         drift.note_waiting_edits(&plan.held);
     }
 

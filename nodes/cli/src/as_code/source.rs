@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use featureops_flagfile::internal::line_of;
+use featureops_flagfile::line_of;
 use featureops_proto::Collection::{Flags, Metrics, Segments};
 use featureops_proto::Name;
 use featureops_proto::internal::names;

@@ -174,7 +174,7 @@ pub fn describe(page: &mut Page, returning: &Returning, backup_time: Option<&Tim
         let remedy = if returning.holds.is_empty() {
             "to review them first, restore with --hold"
         } else {
-            "a freeze does not hold the end of a timed change, or a ramp below feature level 10"
+            "a freeze does not hold the end of a timed change"
         };
         let count = plural(unheld, "item");
         page.line(

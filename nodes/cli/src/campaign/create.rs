@@ -21,7 +21,7 @@ pub struct CreateArgs {
     #[arg(long, value_name = "KEY")]
     flag: Option<String>,
     /// The metric to improve.
-    #[arg(long, value_name = "METRIC", visible_alias = "metric")]
+    #[arg(long, value_name = "METRIC")]
     primary_metric: String,
     /// A metric that must not get worse, as in `experiment create`. Repeatable.
     #[arg(long, value_name = "METRIC")]
@@ -38,12 +38,12 @@ pub struct CreateArgs {
     /// Show generated text to users without approval.
     #[arg(long)]
     no_approval: bool,
-    /// A5 runs by itself. With A4, a person approves every round and every winner.
+    /// With autopilot, it runs by itself. With bounded, a person approves every round and every winner.
     #[arg(
         long,
         value_enum,
         ignore_case = true,
-        default_value = "A5",
+        default_value = "autopilot",
         hide_possible_values = true
     )]
     autonomy: Level,

@@ -39,7 +39,9 @@ pub(super) fn headline(decision: &v1::Decision) -> String {
         }
         Action::Promote => format!("promote {}", decision.variant),
         Action::Stop => format!("stop the experiment: {}", decision.reason),
-        Action::Reallocate if decision.policy == featureops_decision::policy::promotion::POLICY => {
+        Action::Reallocate
+            if decision.policy == featureops_decision::policies::promotion::POLICY =>
+        {
             decision.reason.clone()
         }
         // These change a model or the values on trial, which the weights do not show.

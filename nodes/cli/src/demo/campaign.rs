@@ -5,10 +5,9 @@ use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::campaign_round::Outcome;
 use featureops_terminal::failure::Failure;
-use featureops_text::format::value_text;
+use featureops_text::format::{Decimals::Fixed, percent, value_text};
 
 use super::experiment::{STEP_HOURS, decisions_request};
-use super::screen::percent;
 use super::shop::WINDOW_DAYS;
 use super::tally::{Tally, is_near};
 use super::traffic::Traffic;
@@ -183,7 +182,7 @@ impl Campaign {
         let line = |text: String, variant: &str| {
             format!(
                 "{text:<20}{} of its users checked out",
-                percent(rate(variant))
+                percent(rate(variant), Fixed(0))
             )
         };
         let tested = round

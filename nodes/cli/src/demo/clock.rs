@@ -53,7 +53,7 @@ impl Clock for PastClock {
 
 #[cfg(test)]
 mod tests {
-    use featureops_state::learning::DAY_MS;
+    use featureops_proto::internal::units::DAY_MS;
 
     use super::*;
 

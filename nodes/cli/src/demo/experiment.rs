@@ -7,10 +7,10 @@ use featureops_proto::internal::names;
 use featureops_proto::internal::units::{DAY_MS, HOUR_MS};
 use featureops_proto::v1::{self, ExperimentStatus};
 use featureops_terminal::failure::Failure;
+use featureops_text::format::{Decimals::Fixed, percent};
 
 use super::campaign::Campaign;
 use super::offer::Offer;
-use super::screen::percent;
 use super::shop::{self, BEST, BUTTONS, WINDOW_DAYS};
 use super::tally::Tally;
 use super::traffic::Traffic;
@@ -189,7 +189,7 @@ pub async fn run(tour: &mut Tour) -> Result<Records, Failure> {
     let best = BUTTONS.get(BEST).map_or("", |button| button.variant);
     let shipped = page.traffic.all_get(best).await?;
     tour.screen.result(&if shipped {
-        let [of_best, of_control] = [best, "control"].map(|variant| percent(page.tally.mean(variant, "purchase", page.tally.last_complete_step())));
+        let [of_best, of_control] = [best, "control"].map(|variant| percent(page.tally.mean(variant, "purchase", page.tally.last_complete_step()), Fixed(0)));
         format!("{of_best} of the users who saw '{best}' bought something, against {of_control} of those who saw the old button. featureops confirmed that lead on new users, and gave '{best}' to everyone.")
     } else {
         "featureops has not shipped a winner yet.".to_owned()

@@ -2,9 +2,8 @@
 
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
-use featureops_text::format::count_text;
+use featureops_text::format::{Decimals::Fixed, count_text, percent};
 
-use super::screen::percent;
 use super::tally::{Tally, is_near};
 use super::{PARENT, Tour};
 
@@ -123,6 +122,6 @@ fn outlook(idea: &v1::GoalHypothesis) -> String {
         .map(|users| format!("The test needs {} users.", count_text(users.ceil() as u64)));
     let chance = idea
         .probability_of_success
-        .map(|chance| format!("Its chance of a win is {}.", percent(chance)));
+        .map(|chance| format!("Its chance of a win is {}.", percent(chance, Fixed(0))));
     Vec::from_iter(users.into_iter().chain(chance)).join(" ")
 }

@@ -9,9 +9,8 @@ use featureops_proto::v1;
 use featureops_proto::v1::stale_assessment::Category;
 use featureops_state::learning::USAGE;
 use featureops_terminal::failure::Failure;
-use featureops_text::format::count_text;
+use featureops_text::format::{Decimals::Fixed, count_text, percent};
 
-use super::screen::percent;
 use super::tally::is_near;
 use super::{ENVIRONMENT, PARENT, Tour, learners, slowdown};
 
@@ -320,15 +319,15 @@ pub async fn assess_impact(tour: &mut Tour, daily_revenue: f64) -> Result<(), Fa
             .count();
         tour.screen.tell("featureops tries the change on a sample of recent users, and looks at how earlier releases went:");
         tour.screen.list([
-            format!("Users who would see a change   {}", percent(share.estimate)),
+            format!("Users who would see a change   {}", percent(share.estimate, Fixed(0))),
             format!("Their revenue                  about {} a day", count_text((revenue.estimate / 100.0).round() as u64 * 100)),
-            format!("Chance of a rollback           {}; {failed} of the shop's {} earlier releases failed", percent(impact.risk), learners::releases().count()),
+            format!("Chance of a rollback           {}; {failed} of the shop's {} earlier releases failed", percent(impact.risk, Fixed(0)), learners::releases().count()),
         ]);
 
         let stages = impact
             .recommended_stages
             .iter()
-            .map(|stage| percent(stage.share));
+            .map(|stage| percent(stage.share, Fixed(0)));
         tour.screen.result(&format!(
             "Nothing has changed yet. featureops recommends these stages: {}.",
             Vec::from_iter(stages).join(", ")

@@ -8,9 +8,8 @@ use featureops_proto::v1;
 use featureops_proto::v1::incident::Recovery;
 use featureops_serving::telemetry;
 use featureops_terminal::failure::Failure;
-use featureops_text::format::key_of;
+use featureops_text::format::{Decimals::Fixed, key_of, percent};
 
-use super::screen::percent;
 use super::service::{EXPORT_SECONDS, FAULT_LOG, Profile, Request, Service};
 use super::{PARENT, TIMEOUT, Tour, release, slowdown};
 
@@ -251,7 +250,7 @@ fn clues(incident: &v1::Incident) -> Vec<String> {
     let harm = incident.findings.first().map(|finding| {
         format!(
             "{} of its last {:.0} payments failed",
-            percent(finding.value),
+            percent(finding.value, Fixed(0)),
             finding.events
         )
     });

@@ -97,11 +97,6 @@ fn wrapped(text: &str) -> String {
     lines.join("\n")
 }
 
-/// A fraction as a whole percentage, such as `25%`.
-pub fn percent(fraction: f64) -> String {
-    format!("{:.0}%", 100.0 * fraction)
-}
-
 fn bars(status: &ExperimentStatus, day: u32) -> String {
     let mut text =
         format!("  day {day:<4} share of new users               chance of best   users\n");

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
+use featureops_text::format::{Decimals::Fixed, percent};
 
 use super::rollout::{BASELINE_MINUTES, Minutes, flag_request};
-use super::screen::percent;
 use super::service::{Profile, Request, Service};
 use super::{PARENT, TIMEOUT, Tour};
 
@@ -42,7 +42,10 @@ fn measured_slowdown(requests: &[Request]) -> f64 {
 
 fn describe(minute: i64, slowdown: f64) -> String {
     let bar = "█".repeat((100.0 * slowdown).round().max(0.0) as usize);
-    format!("  minute {minute:<3} {:>4} slower {bar}", percent(slowdown))
+    format!(
+        "  minute {minute:<3} {:>4} slower {bar}",
+        percent(slowdown, Fixed(0))
+    )
 }
 
 /// Lets the variant slow down until its traffic is cut. Returns that minute, and the flag afterwards.
@@ -78,7 +81,7 @@ async fn leak(
 pub async fn present(tour: &mut Tour, minutes: &mut Minutes) -> Result<(), Failure> {
     tour.screen.scene(
         "A slowdown is stopped before it crosses the limit",
-        &format!("The shop releases search suggestions, and tolerates searches that are up to {} slower.", percent(LIMIT)),
+        &format!("The shop releases search suggestions, and tolerates searches that are up to {} slower.", percent(LIMIT, Fixed(0))),
     );
 
     tour.run(&format!("flag create {FLAG} --owner search --display-name 'Search suggestions' --description 'Suggest products while the user types'")).await?;

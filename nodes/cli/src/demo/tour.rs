@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_proto::internal::Rpc;
 use featureops_server::node::Node;
 use featureops_serving::host::Host;

@@ -7,6 +7,7 @@ use clap::Args;
 use featureops_proto::v1;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::measured_baseline::Group;
+use featureops_terminal::calls;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::Session;
 use featureops_text::format::{count_text, digits, part_text, value_text};
@@ -137,7 +138,7 @@ impl SourceArgs {
 }
 
 async fn of_node(session: &Session, key: &str, audience: Option<&str>) -> Result<Source, Failure> {
-    let defined = metric::fetch(session, key).await?;
+    let defined = calls::metric(session, key).await?;
     let parts = metric::parts_of(session, &defined).await?;
     let request = v1::DesignExperimentRequest {
         parent: session.parent(),
@@ -150,7 +151,7 @@ async fn of_node(session: &Session, key: &str, audience: Option<&str>) -> Result
     let design = session.read(request).await?;
     let Some(mut measured) = design.measured else {
         let mut failure = Failure::refused(format!("the server has no baseline for {key}"))
-            .note("it needs 100 users whose flags were evaluated, some of them with the event, and a node of this release")
+            .note("it needs 100 users whose flags were evaluated, some of them with the event")
             .note("give --baseline and --daily instead, or a table of past events with --file");
         failure.notes.extend(design.notes);
         return Err(failure);

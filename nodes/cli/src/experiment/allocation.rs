@@ -101,7 +101,7 @@ fn warn_of_returns(page: &mut Page, experiment: &v1::Experiment) {
         .collect();
     if !may_return.is_empty() {
         let text = format!(
-            "The policy may still give traffic to {}. A share of 0% cannot exclude control, a search's untried values, or anything below feature level 10.",
+            "The policy may still give traffic to {}. A share of 0% cannot exclude control, or a search's untried values.",
             may_return.join(", ")
         );
         page.line(Tone::Warn, text);

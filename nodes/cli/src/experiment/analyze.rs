@@ -15,9 +15,8 @@ use featureops_text::internal::hints;
 use featureops_text::internal::outcome::{deciding_phase_text, earlier_comparison};
 use featureops_text::results::{ADJUSTED_MEANS, fallback, narrative};
 use featureops_text::span::moment_text;
-pub use featureops_tools::analyze::segments;
 use featureops_tools::analyze::show::table_with_note;
-use featureops_tools::analyze::{only_where_used, parse_prior};
+use featureops_tools::analyze::{only_where_used, parse_prior, segments};
 
 use super::{phases, results};
 

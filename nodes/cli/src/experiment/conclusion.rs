@@ -12,7 +12,7 @@ use super::{ChangeArgs, end};
 #[derive(Debug, Args)]
 pub struct Texts {
     /// What the team decided, and why.
-    #[arg(long, visible_alias = "reason", value_name = "TEXT")]
+    #[arg(long, value_name = "TEXT")]
     conclusion: Option<String>,
     /// What the team learned. `memory search` finds it.
     #[arg(long, value_name = "TEXT")]

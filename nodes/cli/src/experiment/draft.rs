@@ -2,13 +2,12 @@
 
 use clap::{Args, ValueEnum};
 use featureops_proto::Collection::Experiments;
-use featureops_proto::internal::levels;
 use featureops_proto::v1;
 use featureops_terminal::calls;
 use featureops_terminal::calls::experiment as fetch;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::Tone;
-use featureops_terminal::session::{Session, WriteArgs, progress, verb};
+use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_text::draft::remove_generated_arms;
 
 use super::definition::DefinitionArgs;
@@ -213,11 +212,6 @@ pub async fn create(session: &Session, args: &CreateArgs) -> Result<(), Failure>
     let created =
         calls::create_experiment(session, args.write.request.id()?, experiment, dry_run).await?;
     show_written(session, &created, verb(dry_run, "created", "would create"))?;
-    if created.rules_version == levels::FIRST_RULES {
-        progress(
-            "warning: sticky assignment and automatic promotion need feature level 4; see: featureops upgrade plan",
-        );
-    }
     layer::warn_of_place(session, &created).await
 }
 

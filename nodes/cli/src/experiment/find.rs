@@ -235,7 +235,7 @@ pub(super) async fn outcomes(
     loop {
         let found = match session.read(request.clone()).await {
             Ok(found) => found,
-            // A node of an older release has no such query, and can still list its experiments.
+            // The list is still useful without them.
             Err(failure) => {
                 progress(&format!(
                     "warning: results are left out: {}",

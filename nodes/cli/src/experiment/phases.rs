@@ -1,18 +1,17 @@
 //! Phases: the results of earlier ones, and whether a new one has begun.
 
+use featureops_proto::internal::rules_versions;
 use featureops_proto::v1;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::count_text;
 use featureops_text::internal::result::row_of;
 use featureops_text::results::{PHASES_OVERLAP, fallback, phase_end_text};
 use featureops_text::span::moment_text;
-use featureops_text::window::WAITING_RULES;
-
-use super::results::reading_cell;
+use featureops_tools::analyze::result_table::reading_cell;
 
 /// Whether the experiment has phases, which came with verdicts that wait for the window.
 pub fn has_phases(experiment: &v1::Experiment) -> bool {
-    experiment.rules_version >= WAITING_RULES
+    experiment.rules_version >= rules_versions::PHASES
 }
 
 /// Whether a change began a new phase.

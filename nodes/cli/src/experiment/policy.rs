@@ -1,14 +1,14 @@
 //! The policy options of `experiment create|edit`, and the policy's part of `experiment status`.
 
 use clap::{Args, ValueEnum};
-use featureops_decision::policy::search;
+use featureops_decision::policies::search;
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::{self};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{count_text, number_text, word_of};
 use featureops_tools::bandit;
-pub use featureops_tools::bandit::policy::Policy;
+use featureops_tools::bandit::policy::Policy;
 
 use super::definition::{given, set};
 use crate::layer::parse_share;
@@ -18,7 +18,7 @@ use crate::layer::parse_share;
 pub struct BanditArgs {
     /// New users who are assigned at random, as 10% or 1000: epsilon, or the holdback of linucb and tree [default: 10%
     /// for those].
-    #[arg(long, visible_aliases = ["holdback", "epsilon"], value_name = "SHARE", value_parser = parse_share)]
+    #[arg(long, value_name = "SHARE", value_parser = parse_share)]
     exploration: Option<u32>,
     /// Start from the lifts of similar past experiments.
     #[arg(long)]
@@ -70,7 +70,7 @@ fn parse_parameter(text: &str) -> Result<v1::BanditParameter, &'static str> {
 }
 
 impl BanditArgs {
-    /// `settings` with the given options. `None` if everything is at its default, which also works below feature level 4.
+    /// `settings` with the given options. `None` if everything is at its default.
     pub fn applied_to(
         &self,
         mut settings: v1::BanditSettings,

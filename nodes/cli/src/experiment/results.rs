@@ -9,7 +9,6 @@ use featureops_text::internal::hints;
 use featureops_text::internal::outcome::shipping_result;
 use featureops_text::internal::result as text;
 use featureops_text::results::fallback;
-pub use featureops_tools::analyze::result_table::reading_cell;
 use featureops_tools::analyze::result_table::{table, tone};
 use prost_types::Timestamp;
 

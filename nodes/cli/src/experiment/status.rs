@@ -3,7 +3,7 @@
 use featureops_api::rpc::experiment_service_client::ExperimentServiceClient;
 use featureops_proto::Collection::Experiments;
 use featureops_proto::v1;
-pub use featureops_terminal::calls::experiment_status as fetch;
+use featureops_terminal::calls::experiment_status as fetch;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::Session;

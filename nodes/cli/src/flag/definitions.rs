@@ -9,7 +9,7 @@ use std::sync::Arc;
 use clap::Args;
 use featureops_evaluation::flagd::asked;
 use featureops_evaluation::{Snapshot, UnitKey, UnitList, compile, compile_segment, flagd};
-use featureops_flagfile::internal::{ENVIRONMENT_NOTE, Target, is_flags_file, prepare};
+use featureops_flagfile::{ENVIRONMENT_NOTE, Target, is_flags_file, prepare};
 use featureops_proto::internal::names;
 use featureops_proto::{Collection, Name, v1};
 use featureops_terminal::failure::Failure;
@@ -200,7 +200,6 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
         select,
         &Target {
             environment: id,
-            takes_rules: true,
             ..Target::default()
         },
     )?;
@@ -508,10 +507,7 @@ mod tests {
         let document = r#"{"flags": {"a": {"state": "ENABLED", "variants": {"on": true}, "defaultVariant": "on"}}}"#;
         let flag =
             "name: a\ntype: VALUE_TYPE_BOOLEAN\nvariants: {'on': true}\ndefaultVariant: 'on'\n";
-        let listed = format!(
-            "{{\"flags\": [{}]}}",
-            serde_yaml_ng::from_str::<Json>(flag).unwrap()
-        );
+        let listed = format!("{{\"flags\": [{}]}}", render::parse_object(flag).unwrap());
 
         for text in [document, flag, listed.as_str()] {
             let read = parse(text, "p", None).unwrap();

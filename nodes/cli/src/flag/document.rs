@@ -6,7 +6,7 @@ use clap::Args;
 use featureops_api::flagd::sync::v1::FetchAllFlagsRequest;
 use featureops_api::flagd::sync::v1::flag_sync_service_client::FlagSyncServiceClient;
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
-use featureops_flagfile::internal::{ENVIRONMENT_NOTE, Import, StoredSegments, Target, prepare};
+use featureops_flagfile::{ENVIRONMENT_NOTE, Import, StoredSegments, Target, prepare};
 use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::import_flags_request::Conflicts;
@@ -27,8 +27,6 @@ const EXPORT_BYTES_MAX: usize = 256 << 20;
 const VENDOR_BYTES_MAX: u64 = 32 << 20;
 /// Names on a line of the table; `-o json` has all.
 const NAMES_SHOWN: usize = 20;
-/// A feature level at which every node knows `inline_clauses`.
-const INLINE_LEVEL: u32 = featureops_proto::internal::levels::MERGED_LISTS;
 
 #[derive(Debug, Args)]
 #[command(
@@ -142,7 +140,6 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
     let text = render::read_text_within(&args.file, VENDOR_BYTES_MAX)?;
     let target = Target {
         environment: &session.settings.environment,
-        takes_rules: true,
         convert: args.convert,
         safe: &args.safe,
         live: &[],
@@ -153,7 +150,6 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
     // A fault in the file shows without a server.
     read(&args, &text, &target)?;
     let live = super::fetch_all(session, false).await?.flags;
-    let level = session.read(v1::GetCallerRequest {}).await?.feature_level;
     let file = read(
         &args,
         &text,
@@ -163,7 +159,6 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
                 &live,
                 args.segment_prefix.as_deref().unwrap_or_default(),
             ),
-            takes_rules: level >= featureops_state::changes::STRICT_LEVEL,
             ..target
         },
     )?;
@@ -187,7 +182,10 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         ..file.request
     };
 
-    adapt_segments(&mut request, args.segment_prefix.as_deref(), level);
+    if let Some(prefix) = &args.segment_prefix {
+        rename_segments(&mut request, prefix);
+    }
+
     let mut done = session
         .client
         .change(&id, request, |channel, request| async move {
@@ -336,22 +334,6 @@ fn describe_import(page: &mut Page, done: &v1::ImportFlagsResponse, skipped: usi
     }
 }
 
-fn adapt_segments(request: &mut v1::ImportFlagsRequest, prefix: Option<&str>, level: u32) {
-    // A node of release 0.1.4 would ignore `inline_clauses`, and so change the form of the segments that it has imported.
-    for imported in request.segments.iter_mut().filter(|_| level < INLINE_LEVEL) {
-        if let Some(segment) = &mut imported.segment
-            && !imported.inline_clauses.is_empty()
-        {
-            segment.clauses = std::mem::take(&mut imported.inline_clauses);
-            imported.units.clear();
-        }
-    }
-
-    if let Some(prefix) = prefix {
-        rename_segments(request, prefix);
-    }
-}
-
 fn rename_segments(request: &mut v1::ImportFlagsRequest, prefix: &str) {
     let mut conditions: Vec<_> = request
         .flags
@@ -451,19 +433,16 @@ async fn export_for_tests(session: &Session) -> Result<(), Failure> {
     let fetched = session.client.read(request, fetch).await?;
     let file: serde_json::Value = serde_json::from_str(&fetched.flag_configuration)
         .map_err(|error| Failure::internal(format!("the export is not JSON: {error}")))?;
-    let Some(missing_lists) = file.get("missingLists").and_then(|lists| lists.as_array()) else {
-        return Err(Failure::internal(
-            "this node is too old to write a file for tests; upgrade it",
-        ));
-    };
-
     let flags = file
         .pointer("/rules/flags")
         .and_then(|flags| flags.as_object());
     if flags.is_none_or(serde_json::Map::is_empty) {
         progress("warning: the file has no flags; check the environment and your token's scope");
     }
-    for name in missing_lists.iter().filter_map(|name| name.as_str()) {
+
+    let missing_lists = file.get("missingLists").and_then(|lists| lists.as_array());
+    let missing_lists = missing_lists.into_iter().flatten();
+    for name in missing_lists.filter_map(|name| name.as_str()) {
         progress(&format!(
             "warning: the file lacks the list of segment {}, so tests get an error where that list decides. \
              Lists need a token with the role evaluate; if you have one, `featureops doctor` names the cause",

@@ -1,8 +1,8 @@
 //! `--all-environments`: archives, restores or labels a flag in every environment.
 
 use clap::Args;
-use featureops_api::internal::unary;
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
+use featureops_api::unary;
 use featureops_proto::internal::{Rpc, WriteRpc};
 use featureops_proto::{Collection, v1};
 use featureops_terminal::consequences::{agrees, has_person};
@@ -98,7 +98,6 @@ impl Run<'_> {
         let submission = Submission {
             id: format!("{:010x}", xxh3_64(calls.request_id.as_bytes()) >> 24),
             reason: self.args.reason.clone().unwrap_or_default(),
-            feature_level: caller.feature_level,
             ..Submission::default()
         };
 

@@ -95,7 +95,7 @@ async fn fetch_all(session: &Session, days: u32) -> Result<v1::ListFlagUsageResp
     }
 }
 
-/// Prints a flag's usage below its table. Older clusters have none, which must not fail `flag get`.
+/// Prints a flag's usage below its table, if it is available.
 pub async fn append(session: &Session, key: &str) -> Result<(), Failure> {
     if session.settings.output == Output::Table
         && let Ok(usage) = fetch(session, key, DEFAULT_DAYS).await

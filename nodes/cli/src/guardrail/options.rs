@@ -166,7 +166,7 @@ pub fn parse_rule(text: &str) -> Result<RuleArg, String> {
 
 #[cfg(test)]
 mod tests {
-    use featureops_guard::text;
+    use featureops_guard::report::names;
     use featureops_state::guards::rules::option_text;
 
     use super::*;
@@ -178,7 +178,7 @@ mod tests {
             .rule;
         assert_eq!(
             (
-                text::rule(&rule).as_str(),
+                names::rule(&rule).as_str(),
                 rule.limit_basis_points,
                 rule.minimum_events
             ),
@@ -186,7 +186,7 @@ mod tests {
         );
 
         assert_eq!(
-            text::rule(&parse_rule("job:errors:per=job:requests").unwrap().rule),
+            names::rule(&parse_rule("job:errors:per=job:requests").unwrap().rule),
             "job:errors per job:requests"
         );
 

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use featureops_guard::{quantile_of, suggest, text};
+use featureops_guard::report::names;
+use featureops_guard::{quantile_of, suggest};
 use featureops_proto::v1;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_state::guards::rules::{matches, option_text};
@@ -133,7 +134,7 @@ fn covers(chosen: &v1::GuardRule, proposed: &v1::GuardRule) -> bool {
 pub(super) fn replaces(new: &v1::GuardRule, old: &v1::GuardRule) -> bool {
     let overlaps =
         (!is_absolute(new) && !is_absolute(old)) || (new.bound.is_some() && old.bound.is_some());
-    text::rule(new) == text::rule(old) && overlaps
+    names::rule(new) == names::rule(old) && overlaps
 }
 
 /// A new rule with the options of the old one that it does not set itself.
@@ -218,12 +219,6 @@ pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
         if series.is_empty() {
             // Before the flag has traffic, the environment's shows what it will report.
             proposed = super::settings(session).await?.effective_rules;
-        }
-
-        if session.read(v1::GetCallerRequest {}).await?.feature_level
-            < featureops_state::rollouts::LEVEL
-        {
-            proposed.iter_mut().for_each(|rule| rule.by_route = false);
         }
 
         if (series.is_empty() && (proposed.is_empty() || !args.suggested))

@@ -59,13 +59,7 @@ pub struct PrometheusArgs {
     write: WriteArgs,
 }
 
-/// Empty if the node predates them.
 pub async fn get(session: &Session) -> Result<GuardSettings, Failure> {
-    if session.read(v1::GetCallerRequest {}).await?.feature_level
-        < featureops_state::rollouts::LEVEL
-    {
-        return Ok(GuardSettings::default());
-    }
     session
         .read(v1::GetGuardSettingsRequest {
             parent: session.parent(),

@@ -1,6 +1,6 @@
 //! Prints a flag's guardrails, their evidence and their readings.
 
-use featureops_guard::text;
+use featureops_guard::report::{names, reasons as text};
 use featureops_proto::v1;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::key_of;
@@ -11,13 +11,15 @@ use crate::autonomy::level_text;
 pub fn readings(page: &mut Page, heading: &str, readings: &[v1::GuardReading]) {
     page.list_under(
         heading,
-        featureops_guard::wording::distinct(readings),
+        featureops_guard::report::plain_readings::distinct(readings),
         |reading| {
-            let amount = |value: f64| featureops_guard::wording::reading_amount(reading, value);
+            let amount = |value: f64| {
+                featureops_guard::report::plain_readings::reading_amount(reading, value)
+            };
             [
                 (
                     "METRIC",
-                    Cell::new(reading.rule.as_ref().map(text::rule).unwrap_or_default()),
+                    Cell::new(reading.rule.as_ref().map(names::rule).unwrap_or_default()),
                 ),
                 (
                     "VARIANT",
@@ -79,16 +81,9 @@ pub fn describe(page: &mut Page, guard: &v1::Guard) {
     let status = guard.status.clone().unwrap_or_default();
     let owner = (status.owner_node != 0)
         .then(|| format!("node {}, epoch {}", status.owner_node, status.owner_epoch));
-    let risk = status.breach_probability.map(|probability| {
-        let learned = Some(status.forecast_examples).filter(|examples| *examples > 0);
-        let learned =
-            learned.map(|examples| format!(", calibrated on {examples} earlier forecasts"));
-        format!(
-            "{:.0}% within 15 periods{}",
-            probability * 100.0,
-            learned.unwrap_or_default()
-        )
-    });
+    let risk = status
+        .breach_probability
+        .map(|probability| format!("{:.0}% within 15 periods", probability * 100.0));
 
     page.facts([
         ("state", status.state.replace('_', " ")),
@@ -102,8 +97,8 @@ pub fn describe(page: &mut Page, guard: &v1::Guard) {
 
     let row = |rule: &v1::GuardRule, from: &str| {
         vec![
-            Cell::new(text::rule(rule) + if rule.by_route { ", by route" } else { "" }),
-            Cell::number(text::limit(rule)),
+            Cell::new(names::rule(rule) + if rule.by_route { ", by route" } else { "" }),
+            Cell::number(names::limit(rule)),
             Cell::new(if rule.hold_only { "hold" } else { "roll back" }),
             Cell::new(from),
             Cell::new(evidence(rule, &status)),

@@ -12,7 +12,7 @@ use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session;
 use featureops_terminal::session::{Session, WriteArgs, rehearsed};
 use featureops_terminal::table_args::TableArgs;
-use featureops_text::format::count_text;
+use featureops_text::format::{Decimals::Fixed, count_text, percent};
 use featureops_text::span::parse_moment;
 use featureops_tools::detection::causal;
 use featureops_tools::impact_users as users;
@@ -20,7 +20,7 @@ use prost_types::value::Kind;
 use prost_types::{FieldMask, Struct, Timestamp};
 
 use crate::flag::{Fields, named, read_flag};
-use crate::model::{factors, notes, percent};
+use crate::model::{factors, notes};
 
 /// Rows of a table; JSON has all.
 const MAX_ROWS: usize = 20;
@@ -193,6 +193,7 @@ async fn assess(session: &Session, args: AssessArgs) -> Result<(), Failure> {
                 ),
             );
         } else {
+            describe_risk(page, &assessed);
             describe_reach(page, &assessed);
             describe_advice(page, &assessed);
         }
@@ -259,7 +260,7 @@ fn truncated_table(page: &mut Page, headings: &[&str], mut rows: impl Iterator<I
     }
 }
 
-fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
+fn describe_risk(page: &mut Page, assessed: &v1::ImpactAssessment) {
     let v1::ImpactAssessment {
         flag,
         risk_level,
@@ -284,7 +285,11 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
                 .for_each(|_| page.line(Tone::Plain, &assessed.unknown_reason));
         }
         Some(lowest) => {
-            let range = format!("{} to {}", percent(lowest), percent(*risk));
+            let range = format!(
+                "{} to {}",
+                percent(lowest, Fixed(1)),
+                percent(*risk, Fixed(1))
+            );
             page.line(
                 Tone::Warn,
                 format!("{flag}: unknown risk, {range} chance of a rollback"),
@@ -296,11 +301,13 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
             Tone::Plain,
             format!(
                 "{flag}: {risk_level} risk, {} chance of a rollback",
-                percent(*risk)
+                percent(*risk, Fixed(1))
             ),
         ),
     }
+}
 
+fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     let sampled = count_text(assessed.sampled_users);
     let daily = count_text(assessed.daily_users);
     let replayed = if assessed.from_listed_users {
@@ -317,8 +324,11 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
     page.blank();
     page.list(&assessed.stages, "", |stage| {
         [
-            ("STAGE", Cell::number(percent(stage.share))),
-            ("AFFECTED", interval(stage.affected_share, percent)),
+            ("STAGE", Cell::number(percent(stage.share, Fixed(1)))),
+            (
+                "AFFECTED",
+                interval(stage.affected_share, |share| percent(share, Fixed(1))),
+            ),
             ("USERS PER DAY", interval(stage.affected_users, whole)),
         ]
     });
@@ -331,7 +341,7 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
         page.heading("Revenue per day");
         page.list(&assessed.stages, "", |stage| {
             [
-                ("STAGE", Cell::number(percent(stage.share))),
+                ("STAGE", Cell::number(percent(stage.share, Fixed(1)))),
                 (
                     "EXPECTED LOSS",
                     Cell::number(if assessed.from_prior {
@@ -358,7 +368,7 @@ fn describe_reach(page: &mut Page, assessed: &v1::ImpactAssessment) {
             let name = format!("{} = {}", segment.attribute, segment.value);
             vec![
                 name.into(),
-                interval(segment.affected_share, percent),
+                interval(segment.affected_share, |share| percent(share, Fixed(1))),
                 interval(segment.affected_users, whole),
             ]
         });
@@ -403,7 +413,7 @@ fn describe_advice(page: &mut Page, assessed: &v1::ImpactAssessment) {
     let stages: Vec<String> = assessed
         .recommended_stages
         .iter()
-        .map(|stage| percent(stage.share))
+        .map(|stage| percent(stage.share, Fixed(1)))
         .collect();
 
     let duration = assessed

@@ -66,7 +66,6 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
     };
 
     let design = session.read(request).await?;
-    super::check_reused(args.proposal.as_deref(), design.reused)?;
     let Some(number) = args.start.or(args.create) else {
         return session.show(&design, |page| {
             page.lines(Tone::Plain, text::design(&design).lines());

@@ -196,7 +196,6 @@ async fn win_rate(session: &Session, metric: Option<String>) -> Option<String> {
 
     match session.read(request).await {
         Ok(ended) => win_rate_text(&ended),
-        // A node of an older release has no such query.
         Err(failure) => Some(format!("The win rate is unknown: {}", failure.message)),
     }
 }
@@ -320,16 +319,6 @@ fn graph(page: &mut Page, stats: &v1::MemoryStats) {
         );
     }
     page.line(Tone::Plain, "}");
-}
-
-/// An older node ignores the name of a proposal, and makes a new one.
-fn check_reused(proposal: Option<&str>, is_reused: bool) -> Result<(), Failure> {
-    if proposal.is_some() && !is_reused {
-        return Err(Failure::refused(
-            "this node keeps no proposals; nothing was changed",
-        ));
-    }
-    Ok(())
 }
 
 /// Warns before a model's new answer is saved, and asks a person at a terminal.

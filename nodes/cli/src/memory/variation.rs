@@ -160,7 +160,6 @@ pub async fn run(
         .with_timeout(session.settings.request_timeout + MODEL_TIME)
         .for_reading();
     let set = client.stream(request, call).await?;
-    super::check_reused(args.proposal.as_deref(), set.reused)?;
     let option = text::variations_option(&set);
     session.show(&set, |page| {
         page.lines(Tone::Plain, text::variations(&set).lines());

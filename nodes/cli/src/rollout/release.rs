@@ -66,7 +66,7 @@ pub async fn show_if_repeated(
     }
 
     if let Some(earlier) = last.filter(|earlier| is_repeat(earlier, wanted)) {
-        let resume = featureops_guard::wording::command_about(
+        let resume = featureops_guard::report::plain_readings::command_about(
             &wanted.name,
             &format!("resume {flag} --reason TEXT"),
         );

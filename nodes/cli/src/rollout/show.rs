@@ -1,6 +1,7 @@
 //! A rollout, and a list of them, as text.
 
-use featureops_guard::{course, notice, wording};
+use featureops_guard::course;
+use featureops_guard::report::{plain_readings as wording, rollout_notice as notice};
 
 use featureops_proto::unix_ms;
 use featureops_proto::v1::rollout::State;
@@ -204,13 +205,6 @@ pub fn describe(page: &mut Page, rollout: &Rollout, details: bool) {
         note => note,
     };
 
-    // An older server sends the reason and the advice as one text.
-    let next = if status.reason.is_empty() {
-        &status.next_step
-    } else {
-        &status.advice_text
-    };
-
     let share = status.guard.as_ref().and_then(|guard| guard.sampled_share);
     let sample = share.map(|share| {
         let percent = featureops_text::format::digits(100.0 * share, 2);
@@ -219,7 +213,7 @@ pub fn describe(page: &mut Page, rollout: &Rollout, details: bool) {
 
     page.facts([
         ("why", status.reason.clone()),
-        ("next", next.clone()),
+        ("next", status.advice_text.clone()),
         ("command", command(rollout, &status)),
         ("judgement", ending.to_owned()),
         ("stage ends", expected.unwrap_or_default()),

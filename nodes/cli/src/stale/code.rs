@@ -125,7 +125,6 @@ impl SourceArgs {
 }
 
 fn parse_keys(text: &str) -> Result<Keys, String> {
-    let text = text.trim_start_matches('\u{feff}');
     let lines: Vec<_> = text
         .split(['\n', '\r'])
         .map(str::trim)
@@ -345,7 +344,7 @@ pub fn scan(session: &Session, args: &ScanArgs, mut keys: Keys) -> Result<Report
 
     let mut shown = json!(survey);
     if session.settings.output == Output::Sarif {
-        shown = featureops_coderefs::sarif_with_archived(&survey.scan, &archived);
+        shown = featureops_coderefs::sarif(&survey.scan, &archived);
     } else if let Some(fields) = shown.as_object_mut() {
         fields.insert("archived".to_owned(), json!(archived));
         if let Some(reads) = &broken_reads {
@@ -543,7 +542,7 @@ mod tests {
     #[test]
     fn reads_key_lists_and_flag_exports() {
         for text in [
-            "\u{feff}# known keys\r\na\r\n\r\nb",
+            "# known keys\r\na\r\n\r\nb",
             "a\rb",
             "- a\n- b\n",
             r#"{"flags": {"a": {}, "b": {}}}"#,

@@ -9,10 +9,10 @@ use featureops_proto::v1::{self};
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, verb};
-use featureops_text::format::{shell_word, value_text};
+use featureops_text::format::{Decimals::Fixed, percent, shell_word, value_text};
 
 use crate::flag::usage::{self, date_text};
-use crate::model::{factors, notes, percent};
+use crate::model::{factors, notes};
 
 const SCAN_HINT: &str = "To add code references, run `featureops stale scan PATH --upload`. \
                          `featureops stale delete-scan` deletes an old scan.";
@@ -173,7 +173,7 @@ fn limit_to_owner(report: &mut v1::StaleReport, owner: &str) -> Result<(), Failu
 fn chance_text(flag: &v1::StaleAssessment) -> String {
     match flag.category() {
         Category::Healthy | Category::Exempt => "-".to_owned(),
-        _ => percent(flag.probability),
+        _ => percent(flag.probability, Fixed(1)),
     }
 }
 
@@ -255,7 +255,7 @@ fn describe(page: &mut Page, flag: &v1::StaleAssessment) {
 
     let value = flag.fixed_value.as_ref().map(value_text);
     page.facts([
-        ("probability safe", percent(flag.probability)),
+        ("probability safe", percent(flag.probability, Fixed(1))),
         ("stale by", date_text(flag.stale_time)),
         ("always serves", value.clone().unwrap_or_default()),
         ("owner", flag.owner.clone()),
@@ -337,7 +337,7 @@ pub fn evidence(session: &Session, flag: v1::StaleAssessment) -> Vec<String> {
     let mut lines = vec![format!(
         "{verdict} in {}; probability that removal is safe: {}",
         session.parent(),
-        percent(flag.probability)
+        percent(flag.probability, Fixed(1))
     )];
     lines.extend(
         flag.fixed_value

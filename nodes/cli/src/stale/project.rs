@@ -63,7 +63,7 @@ impl Project {
             .as_ref()
             .map(|folder| folder.join(SETTINGS_FILE))
         {
-            Some(file) => toml::from_str(read_text(&file)?.trim_start_matches('\u{feff}'))
+            Some(file) => toml::from_str(&read_text(&file)?)
                 .map_err(|error| Failure::usage(format!("{}: {error}", file.display())))?,
             None => Settings::default(),
         };

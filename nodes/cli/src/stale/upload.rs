@@ -79,8 +79,7 @@ async fn upload(
     }
 
     let mut scan = v1::CodeScan {
-        // A server that does not know the other fields doubts every key if this is not 0.
-        dynamic_keys: (found.dynamic.len() + survey.unread.len()) as u32,
+        dynamic_keys: found.dynamic.len() as u32,
         dynamic_patterns: survey.dynamic_patterns,
         searched_keys: keys,
         unread_files: survey.unread,

@@ -1,16 +1,12 @@
 //! Shows when tokens were last used, and whose uses are missing.
 
+use featureops_proto::v1;
 use featureops_proto::v1::missing_uses::Cause;
-use featureops_proto::{unix_ms, v1};
 use featureops_terminal::page::{Page, Tone};
-use featureops_terminal::session::{Session, progress};
 use featureops_text::span::moment_text;
 use prost_types::Timestamp;
 
-use super::all_tokens;
-
 const GAPS_HEADING: &str = "Uses may be missing";
-const NO_RECORD: &str = "below feature level 10, only the nodes in --server are asked, each for its own callers since it started; relays' callers are missing";
 
 /// The last use of one of the token's secrets.
 pub fn text(token: &v1::Token, time: Option<Timestamp>) -> String {
@@ -47,11 +43,7 @@ pub fn describe(page: &mut Page, token: &v1::Token) {
 pub fn describe_gaps(page: &mut Page, tokens: &[v1::Token]) {
     let mut lines = Vec::new();
     for token in tokens {
-        let of_token = match token.uses_known_time {
-            Some(_) => gap_lines(&token.missing_uses, token.missing_uses_left_out),
-            None => vec![NO_RECORD.to_owned()],
-        };
-        for line in of_token {
+        for line in gap_lines(&token.missing_uses, token.missing_uses_left_out) {
             if !lines.contains(&line) {
                 lines.push(line);
             }
@@ -99,53 +91,5 @@ fn gap_text(gap: &v1::MissingUses) -> String {
             )
         }
         Cause::Unspecified => "the node names a cause that this release does not know".to_owned(),
-    }
-}
-
-fn keep_later(known: &mut Option<Timestamp>, other: Option<Timestamp>) {
-    *known = [*known, other].into_iter().flatten().max_by_key(unix_ms);
-}
-
-fn merge(token: &mut v1::Token, other: &v1::Token) {
-    keep_later(&mut token.last_use_time, other.last_use_time);
-    for secret in &mut token.earlier_secrets {
-        let same = other
-            .earlier_secrets
-            .iter()
-            .find(|theirs| theirs.key_id == secret.key_id);
-        keep_later(
-            &mut secret.last_use_time,
-            same.and_then(|theirs| theirs.last_use_time),
-        );
-    }
-}
-
-/// In a cluster without a record, asks the other nodes that `--server` names, and warns of those that do not answer.
-pub async fn add_other_nodes(session: &Session, tokens: &mut [v1::Token]) {
-    if tokens.iter().all(|token| token.uses_known_time.is_some()) {
-        return;
-    }
-    let asked = session.client.server().await;
-    for server in session
-        .settings
-        .server
-        .split(',')
-        .filter(|server| *server != asked)
-    {
-        let mut settings = session.settings.clone();
-        server.clone_into(&mut settings.server);
-        let answer = async { all_tokens(&Session::new(settings)?).await }.await;
-        let Ok(listed) = answer else {
-            progress(&format!(
-                "warning: {server} did not answer, so uses of tokens on that node are missing"
-            ));
-            continue;
-        };
-
-        for token in tokens.iter_mut() {
-            if let Some(other) = listed.tokens.iter().find(|other| other.name == token.name) {
-                merge(token, other);
-            }
-        }
     }
 }

@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 #[cfg(not(feature = "kafka"))]
 pub use absent::{Consumer, Producer};
-pub use mapping::{Event, Mapping};
+pub use mapping::Mapping;
 #[cfg(feature = "kafka")]
 pub use {consumer::Consumer, producer::Producer};
 

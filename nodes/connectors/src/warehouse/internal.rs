@@ -1,4 +1,4 @@
-//! Finds the export's files of events, and removes erased users from them. Not a stable interface.
+//! Finds the export's files of events, and removes erased users from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -42,7 +42,6 @@ fn walk(root: &std::path::Path, folder: String) -> std::io::Result<BTreeMap<Stri
     Ok(found)
 }
 
-#[doc(hidden)]
 impl Destination {
     /// The path and size of every file below a folder.
     pub fn list<'a>(&'a self, folder: &'a str) -> BoxFuture<'a, Result<BTreeMap<String, u64>>> {

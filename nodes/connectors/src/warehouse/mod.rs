@@ -1,9 +1,7 @@
 //! The export's destination: a folder or an S3 bucket.
 
-#[doc(hidden)]
 pub mod internal;
 mod listing;
-#[doc(hidden)]
 pub mod space;
 mod table;
 
@@ -157,7 +155,6 @@ impl Destination {
     }
 
     /// As [`Self::has_room`], without blocking.
-    #[doc(hidden)]
     pub fn check_room(&self, bytes: u64) -> BoxFuture<'_, Result<()>> {
         Box::pin(async move {
             let Store::Folder(root) = &self.0 else {

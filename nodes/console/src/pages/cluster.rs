@@ -20,7 +20,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             row![
                 text::label(&check.name),
                 healthy(check.ok),
-                html! { (text::sentence(&check.detail)) (remedy) }
+                html! { (text::capitalized(&check.detail)) (remedy) }
             ]
         });
         table(&["Check", "Status", "Details"], rows, "")

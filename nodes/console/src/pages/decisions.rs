@@ -1,5 +1,6 @@
 //! Automatic decisions: their evidence, approval, rejection and reversal.
 
+use featureops_text::internal::variant;
 use featureops_text::stored;
 use v1::GuardAction;
 use v1::decision::{Action, Status as State};
@@ -31,7 +32,7 @@ pub fn headline(cx: &Context, decision: &v1::Decision) -> String {
 
 /// A guardrail's reason is written from its finding, so that its figures have units.
 pub fn reason(cx: &Context, decision: &v1::Decision) -> String {
-    use featureops_guard::wording;
+    use featureops_guard::report::plain_readings as wording;
     let guard = decision
         .guard
         .as_ref()
@@ -39,12 +40,12 @@ pub fn reason(cx: &Context, decision: &v1::Decision) -> String {
     let finding = guard.and_then(|guard| wording::leading(&guard.findings));
     let has_generated_variants = variants(decision)
         .iter()
-        .any(|variant| names::is_generated(variant));
+        .any(|variant| variant::is_generated(variant));
 
     match (finding, decision.action()) {
         (Some(finding), _) => {
             let named = wording::named_reading(finding, &|key| metric_label(cx, key));
-            format!("{}.", text::sentence(&wording::finding(&named)))
+            format!("{}.", text::capitalized(&wording::finding(&named)))
         }
         // The recorded reason names such variants by their keys. The decision's page has it under the method.
         (None, Action::Promote) if has_generated_variants => "It won its experiment.".to_owned(),
@@ -57,7 +58,7 @@ pub fn reason(cx: &Context, decision: &v1::Decision) -> String {
 
 /// What a guardrail's sentences call a metric.
 pub fn metric_label(cx: &Context, key: &str) -> String {
-    featureops_guard::wording::with_unit(&cx.metric_name(key), &cx.names.unit(key))
+    featureops_guard::report::plain_readings::with_unit(&cx.metric_name(key), &cx.names.unit(key))
 }
 
 /// One of the decision's recorded sentences, with the names and units of its metrics.
@@ -67,7 +68,7 @@ fn recorded(cx: &Context, decision: &v1::Decision, sentence: &str) -> String {
         if metrics
             .any(|metric| metric.metric == key && metric.kind() == v1::metric::Kind::Proportion)
         {
-            text::percent(value)
+            text::measured_share(value)
         } else {
             cx.amount(key, value)
         }
@@ -199,7 +200,7 @@ fn evidence(cx: &Context, decision: &v1::Decision) -> Html {
         let rows = numbers.iter().map(|number| {
             let (name, format): (_, fn(f64) -> String) =
                 match number.name.strip_suffix("_basis_points") {
-                    Some(name) => (name, |points| text::percent(points / 10_000.0)),
+                    Some(name) => (name, |points| text::measured_share(points / 10_000.0)),
                     None => (number.name.as_str(), text::number),
                 };
 
@@ -279,7 +280,7 @@ fn variant_statistics(cx: &Context, decision: &v1::Decision) -> Html {
     let is_rate = primary.is_some_and(|metric| metric.kind() == v1::metric::Kind::Proportion);
     let value_text = |value: f64| {
         if is_rate {
-            text::percent(value)
+            text::measured_share(value)
         } else {
             cx.amount(key, value)
         }

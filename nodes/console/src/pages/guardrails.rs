@@ -1,6 +1,6 @@
 //! Guarded flags: their rules, current readings and breach forecast.
 
-use featureops_guard::wording;
+use featureops_guard::report::plain_readings as wording;
 
 use crate::pages::prelude::*;
 
@@ -499,7 +499,7 @@ pub fn rule_name(cx: &Context, rule: &v1::GuardRule) -> String {
         return format!("{} responses{place}", rule.error_statuses.join(" and "));
     }
     if display_name == rule.metric {
-        return ui::problem::capitalized(&wording::label(rule));
+        return ui::problem::sentence_case(&wording::label(rule));
     }
 
     let statistic = Some(rule.statistic.clone()).filter(|statistic| statistic.starts_with('p'));

@@ -1,7 +1,6 @@
 //! Imports flags from a flagd file or another tool's export.
 
-use featureops_flagfile::internal::{StoredSegments, Target, prepare};
-use featureops_proto::internal::levels;
+use featureops_flagfile::{StoredSegments, Target, prepare};
 
 use super::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
@@ -38,7 +37,6 @@ async fn read(cx: &Context) -> Result<Import> {
     let target = Target {
         environment: &cx.environment,
         live: &live,
-        takes_rules: cx.caller.feature_level >= levels::STRICT_APPROVAL,
         convert: false,
         project: None,
         segments: StoredSegments::used_by(&live, ""),

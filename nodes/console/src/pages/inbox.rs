@@ -63,6 +63,7 @@ fn badge(item: &Item) -> Html {
         Kind::Proposal | Kind::Campaign => (Tone::Info, "Proposed"),
         Kind::RejectedChange => (Tone::Neutral, "Rejected"),
         Kind::WaitingEdit => (Tone::Warning, "Not applied"),
+        Kind::LostGuardrails => (Tone::Warning, "Unguarded"),
         Kind::FailedChange => (Tone::Bad, "Failed"),
         Kind::Removal => (Tone::Good, "Finished"),
     };
@@ -339,6 +340,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Html, Html)>> {
         | Kind::RejectedChange
         | Kind::FailedChange
         | Kind::WaitingEdit
+        | Kind::LostGuardrails
         | Kind::Removal
         | Kind::Unspecified => {
             return Ok(None);

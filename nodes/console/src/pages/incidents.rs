@@ -24,7 +24,7 @@ pub async fn list(cx: &Context) -> Result<Page> {
         let link = html! {
             a.key href=(cx.url_of("incidents", &incident.name)) { "Incident " (key_of(&incident.name)) }
         };
-        row![ui::titled(link, featureops_guard::text::headline(&named(cx, incident))), ui::state(incident.state().as_str_name()), cx.link("flags", &incident.flag), cx.time(incident.create_time)]
+        row![ui::titled(link, featureops_guard::report::incident_summary::headline(&named(cx, incident))), ui::state(incident.state().as_str_name()), cx.link("flags", &incident.flag), cx.time(incident.create_time)]
     });
 
     let empty = ui::empty(
@@ -102,7 +102,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             cx.link("incidents", &other.incident),
             other.flag,
             other.resolution,
-            text::percent(other.similarity)
+            text::measured_share(other.similarity)
         ]
     });
 
@@ -145,14 +145,14 @@ pub async fn show(cx: &Context) -> Result<Page> {
 
 /// A copy with names in place of its metrics' keys, for the functions that write sentences about it.
 pub fn named(cx: &Context, incident: &v1::Incident) -> v1::Incident {
-    featureops_guard::wording::named_incident(incident, &|key| {
+    featureops_guard::report::plain_readings::named_incident(incident, &|key| {
         super::decisions::metric_label(cx, key)
     })
 }
 
 /// The cause, and then what was done about it.
 pub fn summary(cx: &Context, incident: &v1::Incident) -> Html {
-    use featureops_guard::text::{headline, response};
+    use featureops_guard::report::incident_summary::{headline, response};
     let incident = &named(cx, incident);
     html! {
         p { (headline(incident)) }
@@ -175,7 +175,7 @@ pub fn resolve_button(cx: &Context, style: &str) -> Html {
 }
 
 fn next_steps(cx: &Context, incident: &v1::Incident) -> Html {
-    use featureops_guard::text::{Place, next_steps};
+    use featureops_guard::report::incident_summary::{Place, next_steps};
     html! {
         ol.bullets {
             @for step in next_steps(incident) {
@@ -203,7 +203,7 @@ pub async fn resolve(cx: &Context) -> Result<Outcome> {
 fn root_cause(cx: &Context, incident: &v1::Incident) -> Html {
     let suspects = incident.suspects.iter().map(|suspect| {
         let probability = if is_found_by_guardrail(incident, suspect) {
-            html! { (text::sentence(&likelihood(incident, suspect))) }
+            html! { (text::capitalized(&likelihood(incident, suspect))) }
         } else {
             chart::meter(suspect.probability, &text::probability(suspect.probability))
         };

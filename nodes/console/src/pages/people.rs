@@ -1,6 +1,5 @@
 //! The people who may sign in: invitations, roles and password resets. Each person is a token.
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::roles::{self, ScopedRole, Teams};
 use v1::sign_in_options::Passwords;
 
@@ -143,7 +142,6 @@ fn name_of(token: &v1::Token) -> String {
 
 fn person_row(cx: &Context, person: &v1::Token, has_passwords: bool) -> Vec<Html> {
     let is_caller = key_of(&person.name) == cx.caller.id;
-    let can_change_role = !is_caller && cx.caller.feature_level >= levels::STRICT_APPROVAL;
     let can_get_link = has_passwords && !person.single_sign_on && !person.expired;
     let has_link = person.account.as_ref().is_some_and(|account| {
         account.invitation_expire_time.is_some() && !account.invitation_expired
@@ -151,7 +149,7 @@ fn person_row(cx: &Context, person: &v1::Token, has_passwords: bool) -> Vec<Html
 
     let actions = html! {
         div.actions.of-row {
-            @if can_change_role {
+            @if !is_caller {
                 (role_dialog(cx, person))
             }
             @if can_get_link {

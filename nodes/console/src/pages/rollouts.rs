@@ -18,7 +18,7 @@ fn outcome(rollout: &v1::Rollout) -> Html {
     let Some(label) = rollout_outcome(rollout, stop) else {
         return state_badge(rollout);
     };
-    ui::badge(Tone::Bad, &text::sentence(&label))
+    ui::badge(Tone::Bad, &text::capitalized(&label))
 }
 
 pub async fn list(cx: &Context) -> Result<Page> {

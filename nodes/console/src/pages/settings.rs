@@ -30,9 +30,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .unwrap_or_default();
 
     let content = html! {
-        @if cx.has_changes() {
-            (approvals(cx))
-        }
+        (approvals(cx))
         fieldset.stack.narrow disabled[!cx.may(Role::Operate)] {
             (card("Autonomy limits", cx.post(html! {
                 (hidden("etag", &oversight.etag))

@@ -207,7 +207,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let factors = flag.factors.iter().map(|factor| {
         let weight = factor.contribution;
         row![
-            ui::prose(&text::sentence(&factor.description)),
+            ui::prose(&text::capitalized(&factor.description)),
             chart::interval([0.0, weight, weight], scale, Tone::Info),
             format!("{weight:+.2}")
         ]

@@ -4,11 +4,7 @@ use crate::pages::prelude::*;
 
 const PEOPLE_HINT: &str = "Email addresses, names of tokens, or group:NAME for a group of the single sign-on. Separate them by commas.";
 
-/// None below their feature level.
 pub async fn all(cx: &Context) -> Result<Vec<v1::Team>> {
-    if !cx.has_teams() {
-        return Ok(Vec::new());
-    }
     Ok(cx.read(v1::ListTeamsRequest {}).await?.teams)
 }
 
@@ -79,7 +75,7 @@ fn editor(cx: &Context, team: &v1::Team) -> Html {
 
 pub async fn show(cx: &Context) -> Result<Page> {
     let teams = all(cx).await?;
-    let is_admin = cx.may(Role::Admin) && cx.has_teams();
+    let is_admin = cx.may(Role::Admin);
     let rows = teams.iter().map(|team| {
         let id = key_of(&team.name);
         let delete = html! {

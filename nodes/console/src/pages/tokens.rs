@@ -1,6 +1,5 @@
 //! Access tokens, and the parts of their forms that the page of people shares.
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::roles::{self, ScopedRole, Teams};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_text::internal::dependents;
@@ -53,7 +52,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     let roles = ROLES.iter().map(|(role, rights)| {
         row![
             html! { strong { (text::label(role.as_str_name())) } },
-            text::sentence(rights)
+            text::capitalized(rights)
         ]
     });
     let roles = card("Roles", table(&["Role", "What it allows"], roles, ""));
@@ -186,12 +185,10 @@ fn token_row(cx: &Context, token: &v1::Token) -> Vec<Html> {
         },
         html! {
             div.actions.of-row {
-                @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
-                    (cx.confirm("update", "Change roles", "", html! {
-                        (roles_field(token))
-                        (update_fields(token))
-                    }))
-                }
+                (cx.confirm("update", "Change roles", "", html! {
+                    (roles_field(token))
+                    (update_fields(token))
+                }))
                 (cx.confirm("revoke", "Revoke", "danger", revocation(token)))
             }
         },
@@ -455,8 +452,7 @@ async fn issue_as(
 ) -> Result<v1::CreateTokenResponse> {
     let token = v1::Token {
         name: format!("tokens/{id}"),
-        client_flags_only: roles == [Role::Browser]
-            && cx.caller.feature_level >= levels::STRICT_APPROVAL,
+        client_flags_only: roles == [Role::Browser],
         roles: roles.iter().copied().map(i32::from).collect(),
         ..token
     };

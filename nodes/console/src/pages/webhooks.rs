@@ -2,8 +2,6 @@
 
 use v1::webhook::Format;
 
-use featureops_proto::internal::levels;
-
 use crate::pages::prelude::*;
 
 /// Prefixes of event types.
@@ -119,9 +117,7 @@ fn create_dialog(cx: &Context, teams: &[v1::Team]) -> Html {
         }
         (cx.field("flags", "Only these flags").example("All"))
         (super::teams::field(cx, teams, "Only the flags of", "Any team", ""))
-        @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
-            (cx.field("console_url", "Link to this console at").example("https://flags.example.com"))
-        }
+        (cx.field("console_url", "Link to this console at").example("https://flags.example.com"))
         div.stack data-when="format" data-is=(Format::Generic as i32) {
             (cx.field("headers", "Headers").example("Name: value").hint("One per line.").area())
             (cx.field("template", "Body template").example(r#"{"text": "{{summary}}"}"#).area())

@@ -227,13 +227,6 @@ impl Provider {
     /// Returns the new secret.
     async fn replace(&self, cx: &Context, token: v1::Token) -> Result<String> {
         let admin = self.admin(cx);
-        let single_sign_on = admin
-            .call(v1::GetCallerRequest::default())
-            .await
-            .map_err(admin_failed)?
-            .feature_level
-            >= featureops_proto::internal::levels::CHANGE_REQUESTS;
-
         let earlier = admin
             .call(v1::GetTokenRequest {
                 name: token.name.clone(),
@@ -245,7 +238,7 @@ impl Provider {
         }
         let request = v1::CreateTokenRequest {
             token: Some(v1::Token {
-                single_sign_on,
+                single_sign_on: true,
                 ..token
             }),
             ..Default::default()

@@ -207,12 +207,10 @@ pub async fn first_admin(cx: &Context, jar: &mut Jar<'_>, next: &str) -> Result<
             a.button.quiet href=(next) { "Not now" }
         }
     } else {
-        let reason = match options.passwords() {
-            Passwords::Off => "Passwords are turned off here.",
-            Passwords::NeedsUpgrade => "Passwords are available once every node is upgraded.",
-            Passwords::On | Passwords::Unspecified => {
-                "Only the first person can do this, in a browser on the node's own machine. Ask an admin for a link."
-            }
+        let reason = if options.passwords() == Passwords::Off {
+            "Passwords are turned off here."
+        } else {
+            "Only the first person can do this, in a browser on the node's own machine. Ask an admin for a link."
         };
         html! {
             p { (reason) }

@@ -114,7 +114,7 @@ impl Chart {
 
         let format = |value: f64| match self.unit {
             Unit::Number => text::amount(value, &self.suffix),
-            Unit::Rate | Unit::Share => text::percent(value),
+            Unit::Rate | Unit::Share => text::measured_share(value),
             Unit::Lift => text::lift(value),
         };
 
@@ -181,8 +181,8 @@ impl Axis {
     pub fn of_lifts(values: impl IntoIterator<Item = f64>) -> Self {
         let largest = scale(values);
         let scale = round_up(largest).clamp(0.01, 1.0);
-        let half = text::percent(scale / 2.0);
-        let end = text::percent(scale);
+        let half = text::measured_share(scale / 2.0);
+        let end = text::measured_share(scale);
         let beyond = if largest > scale { "≥ " } else { "" };
 
         let labels = [

@@ -134,13 +134,13 @@ fn place(path: &str) -> Option<String> {
 }
 
 /// With a capital letter, unless it starts with a key such as `new-checkout`.
-pub fn capitalized(phrase: &str) -> String {
+pub fn sentence_case(phrase: &str) -> String {
     let is_word = phrase
         .split(' ')
         .next()
         .is_some_and(|first| first.chars().all(char::is_alphabetic));
     if is_word {
-        text::sentence(phrase)
+        text::capitalized(phrase)
     } else {
         phrase.to_owned()
     }
@@ -152,7 +152,7 @@ pub fn finished(sentence: &str) -> String {
         return String::new();
     }
 
-    let sentence = capitalized(sentence);
+    let sentence = sentence_case(sentence);
     if sentence.ends_with(['.', '?']) {
         sentence
     } else {

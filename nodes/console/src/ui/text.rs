@@ -2,8 +2,8 @@
 
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::{AutonomyLevel, Principal};
-use featureops_text::format::digits;
-pub use featureops_text::format::{count_text as count, key_of, plural, value_text};
+use featureops_text::format::{Decimals::UpTo, digits, percent};
+pub use featureops_text::format::{capitalized, count_text as count, key_of, plural, value_text};
 use featureops_text::span::moment_text;
 use featureops_text::words;
 use maud::{Html, html};
@@ -38,18 +38,8 @@ pub fn label(name: &str) -> String {
     if name.ends_with("UNSPECIFIED") {
         String::new()
     } else {
-        sentence(&name.to_lowercase().replace('_', " "))
+        capitalized(&name.to_lowercase().replace('_', " "))
     }
-}
-
-pub fn sentence(text: &str) -> String {
-    let mut characters = text.chars();
-    characters
-        .next()
-        .into_iter()
-        .flat_map(char::to_uppercase)
-        .chain(characters)
-        .collect()
 }
 
 /// Three significant digits, or a whole number with separators.
@@ -97,12 +87,13 @@ pub fn amount(value: f64, unit: &str) -> String {
 }
 
 /// A measured share, such as `10.2%` or `0.45%`.
-pub fn percent(share: f64) -> String {
+pub fn measured_share(share: f64) -> String {
     match 100.0 * share {
-        percent if !percent.is_finite() => MISSING.to_owned(),
+        points if !points.is_finite() => MISSING.to_owned(),
         // With one decimal, nearly all would read as all.
-        percent @ (-10.0..10.0 | 99.9..100.0) => format!("{}%", (percent * 100.0).round() / 100.0),
-        percent => format!("{}%", number(percent)),
+        -10.0..10.0 | 99.9..100.0 => percent(share, UpTo(2)),
+        points if points.abs() < 100.0 => percent(share, UpTo(1)),
+        points => format!("{}%", number(points)),
     }
 }
 
@@ -111,7 +102,7 @@ pub fn probability(value: f64) -> String {
     match value {
         0.995.. => ">99%".to_owned(),
         ..0.005 => "<1%".to_owned(),
-        _ => percent((value * 100.0).round() / 100.0),
+        _ => percent(value, UpTo(0)),
     }
 }
 
@@ -226,7 +217,7 @@ pub fn person(id: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::{about, amount, percent};
+    use super::{about, amount, measured_share};
 
     #[test]
     fn figures_are_rounded_as_a_person_would() {
@@ -252,7 +243,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            [0.1022, 0.004_46, 0.9997, 1.0, 0.0].map(percent),
+            [0.1022, 0.004_46, 0.9997, 1.0, 0.0].map(measured_share),
             ["10.2%", "0.45%", "99.97%", "100%", "0%"]
         );
         assert_eq!(

@@ -92,7 +92,6 @@ pub fn system(id: &str) -> Principal {
 }
 
 /// An entry that holds nothing but a command and its principal.
-#[doc(hidden)]
 #[must_use]
 pub fn entry(principal: Principal, command: log::entry::Command) -> log::Entry {
     log::Entry {

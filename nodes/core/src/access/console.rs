@@ -41,13 +41,11 @@ pub fn is_sign_in(path: &str) -> bool {
 }
 
 impl Access {
-    #[doc(hidden)]
     #[must_use]
     pub fn with_passwords(self, passwords: PasswordSettings) -> Self {
         Self { passwords, ..self }
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn passwords(&self) -> &PasswordSettings {
         &self.passwords
@@ -55,7 +53,6 @@ impl Access {
 
     /// Admits a call of the console that signs someone in, or that has a session's secret. `None` for any other call,
     /// which is then admitted like one from the network.
-    #[doc(hidden)]
     pub fn admit_console(
         &self,
         rule: Option<&Rule>,
@@ -82,7 +79,6 @@ impl Access {
     /// The browser's address: the connection's, or the one that trusted proxies have forwarded.
     ///
     /// Each proxy appends its own caller to `X-Forwarded-For`, so only the entries at the end can be believed.
-    #[doc(hidden)]
     #[must_use]
     pub fn client_address(&self, peer: IpAddr, headers: &HeaderMap) -> IpAddr {
         let is_trusted = |address: &IpAddr| {

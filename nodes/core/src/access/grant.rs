@@ -149,14 +149,12 @@ impl Grant {
     }
 
     /// Its further roles in single environments.
-    #[doc(hidden)]
     #[must_use]
     pub fn environment_roles(&self) -> &[EnvironmentRole] {
         &self.environment_roles
     }
 
     /// Whether it has one of these roles in some single environment.
-    #[doc(hidden)]
     #[must_use]
     pub fn has_somewhere(&self, roles: &[Role]) -> bool {
         self.environment_roles
@@ -175,7 +173,6 @@ impl Grant {
     }
 
     /// Opens OFREP's event stream and nothing else, for as long as the token is valid. Empty without a token.
-    #[doc(hidden)]
     #[must_use]
     pub fn ticket(&self) -> &str {
         &self.ticket

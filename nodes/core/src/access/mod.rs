@@ -14,19 +14,15 @@
 //! public key id does.
 
 pub mod caller;
-#[doc(hidden)]
 pub mod console;
 pub mod grant;
-#[doc(hidden)]
 pub mod proxy;
 pub mod rates;
 pub mod recovery;
 mod refused;
-#[doc(hidden)]
 pub mod reports;
 pub mod rules;
 pub mod secret;
-#[doc(hidden)]
 pub mod sightings;
 
 use std::collections::BTreeMap;
@@ -150,7 +146,6 @@ impl Access {
     }
 
     /// Sets whether local programs need a token for `/metrics`, once tokens exist.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_metrics_token(self, metrics_need_token: bool) -> Self {
         Self {
@@ -162,7 +157,6 @@ impl Access {
     /// The access rule for a request to `path`; `None` if there is no such path.
     ///
     /// A request through a proxy gets no right that rests only on its coming from this machine.
-    #[doc(hidden)]
     #[must_use]
     pub fn rule_for(&self, path: &str, is_proxied: bool) -> Option<Rule> {
         let rule = *rules::of(path)?;
@@ -185,7 +179,6 @@ impl Access {
     ///
     /// # Errors
     /// Those of [`Self::admit`], and PERMISSION_DENIED for an attempt to create the first token.
-    #[doc(hidden)]
     pub fn admit_proxied(
         &self,
         uri: &Uri,
@@ -211,7 +204,6 @@ impl Access {
     }
 
     /// Says who can read the rules without a token and how to stop that, unless someone has chosen who can.
-    #[doc(hidden)]
     #[must_use]
     pub fn default_access_notice(&self) -> Option<&'static str> {
         self.is_anonymous_by_default.then_some(
@@ -236,7 +228,6 @@ impl Access {
     }
 
     /// Changes whenever the tokens may have.
-    #[doc(hidden)]
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.revision.load(Ordering::Acquire)
@@ -367,7 +358,7 @@ impl Access {
     /// Whether a part of a query is the write key that a tracking pixel or RudderStack's browser library puts there. Every visitor can read a
     /// browser's token anyway, and an unknown one opens nothing.
     fn is_public_key(&self, path: &str, pair: &str) -> bool {
-        use crate::paths::internal::{BEACON, PIXEL, SOURCE_CONFIG};
+        use crate::paths::{BEACON, PIXEL, SOURCE_CONFIG};
         let key = pair.strip_prefix("writeKey=").and_then(secret::read);
         ([BEACON, SOURCE_CONFIG].contains(&path.trim_end_matches('/')) || path.starts_with(PIXEL))
             && key.is_some_and(|(id, _)| {
@@ -567,7 +558,6 @@ pub fn no_token() -> Status {
 }
 
 /// As [`check_roles`], with the roles that the token has in one environment.
-#[doc(hidden)]
 pub fn check_roles_in(rule: &Rule, grant: &Grant, environment: &str) -> Result<(), Status> {
     let adds = |role: &Role| {
         featureops_proto::internal::token::adds(grant.environment_roles(), *role, environment)

@@ -87,7 +87,6 @@ impl Peers {
 }
 
 /// The address under which a caller is counted.
-#[doc(hidden)]
 #[must_use]
 pub fn network(peer: IpAddr) -> IpAddr {
     match peer.to_canonical() {

@@ -20,7 +20,6 @@ use featureops_proto::log::{CreateToken, entry, reply};
 use featureops_proto::v1::Token;
 use featureops_proto::v1::token::Role;
 use featureops_state::State;
-use prost::Message as _;
 
 use crate::access::{caller, secret};
 use crate::replication::peer_key::write_beside;
@@ -73,7 +72,7 @@ pub async fn make(folder: &Path, entropy: &dyn Entropy, replica: &Replica) -> Re
         });
 
         let entry = caller::entry(caller::system("recovery"), command);
-        match replica.propose(entry.encode_to_vec()).await {
+        match replica.propose(&entry).await {
             Ok((_, answered)) => match answered.result {
                 // An earlier unanswered attempt may have created it, so look it up by key id.
                 Some(reply::Result::Refusal(_))

@@ -2,7 +2,6 @@
 
 use featureops_proto::log::NoteRefusal;
 use featureops_proto::log::entry::Command;
-use featureops_state::State;
 use tonic::{Code, Status};
 
 use super::grant::Grant;
@@ -39,7 +38,6 @@ impl Window {
 
 impl Core {
     /// Records a refusal if it is one of a write for lack of a right. `path` is the method's, and the first of the `names` is its resource.
-    #[doc(hidden)]
     pub fn note_refusal(&self, grant: &Grant, path: &str, names: &[String], status: &Status) {
         let is_write = rules::of(path).is_some_and(|rule| rule.kind() == Kind::Write);
         let (Some(caller), Some(method)) =
@@ -48,11 +46,7 @@ impl Core {
             return;
         };
 
-        if !is_write
-            || status.code() != Code::PermissionDenied
-            || self.mirror.get().is_some()
-            || self.replica.read(State::feature_level) < featureops_state::teams::LEVEL
-        {
+        if !is_write || status.code() != Code::PermissionDenied || self.mirror.get().is_some() {
             return;
         }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use featureops_actors::supervisor;
 use featureops_proto::log::ReceivedUses;
 use featureops_proto::v1::{TokenUses, UsesReport};
-use featureops_state::{State, uses};
+use featureops_state::uses;
 use tokio::time::timeout;
 use tonic::Status;
 
@@ -143,9 +143,8 @@ pub async fn report_last<F: Future<Output = bool>>(
 /// Merges a node's or a relay's report into the record.
 ///
 /// # Errors
-/// The cluster's feature level is too low, or the write failed.
+/// The write failed.
 pub async fn record(core: &Core, received: &ReceivedUses) -> Result<(), Status> {
-    core.require_level(uses::LEVEL, "recording uses needs")?;
     let command = uses::merge_command(received);
     let proposed = store::propose(&core.replica, "uses", command);
     let done = timeout(PROPOSE_TIMEOUT, proposed).await;
@@ -154,9 +153,7 @@ pub async fn record(core: &Core, received: &ReceivedUses) -> Result<(), Status> 
 }
 
 fn can_record(core: &Core) -> bool {
-    core.replica.health().leader.is_some()
-        && !core.is_blank()
-        && core.replica.read(State::feature_level) >= uses::LEVEL
+    core.replica.health().leader.is_some() && !core.is_blank()
 }
 
 async fn send_from_node(core: &Core, report: UsesReport) -> bool {

@@ -695,7 +695,6 @@ const PUBLIC_SERVICES: &[&str] = &[
 ];
 
 /// Whether a role in any one environment lets a token call a method in all that it views. Its changes then wait for approval.
-#[doc(hidden)]
 #[must_use]
 pub fn is_request(path: &str) -> bool {
     let method = path.strip_prefix("/featureops.v1.ChangeService/");
@@ -706,7 +705,6 @@ pub fn is_request(path: &str) -> bool {
 }
 
 /// The full names of the services whose methods have rules.
-#[doc(hidden)]
 pub fn services() -> impl Iterator<Item = &'static str> {
     METHODS.iter().map(|(name, _)| *name)
 }

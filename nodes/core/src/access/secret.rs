@@ -57,7 +57,6 @@ pub fn read(text: &str) -> Option<(&str, [u8; SECRET_HASH_BYTES])> {
 ///
 /// # Errors
 /// No secure randomness is available.
-#[doc(hidden)]
 pub fn make_invitation(entropy: &dyn Entropy) -> io::Result<String> {
     let mut bytes = [0; SECRET_BYTES];
     entropy.fill_secret(&mut bytes)?;
@@ -65,7 +64,6 @@ pub fn make_invitation(entropy: &dyn Entropy) -> io::Result<String> {
 }
 
 /// What the cluster stores of a secret.
-#[doc(hidden)]
 #[must_use]
 pub fn hash(text: &str) -> [u8; SECRET_HASH_BYTES] {
     Sha256::digest(text.as_bytes()).into()

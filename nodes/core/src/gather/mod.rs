@@ -213,7 +213,6 @@ pub fn gap_messages(gaps: &[Gap]) -> Vec<TrafficGap> {
     let message = |gap: &Gap| {
         let (cause, since_ms) = match gap.cause {
             GapCause::NoAnswer => (Cause::NoAnswer, None),
-            GapCause::OlderRelease => (Cause::OlderRelease, None),
             GapCause::Restarted { since_ms } => (Cause::Restarted, Some(since_ms)),
         };
         TrafficGap {
@@ -287,7 +286,6 @@ async fn part_of(
             silent.lock().remove(&node);
             Part::decode(Bytes::from(bytes)).map_err(|_| GapCause::NoAnswer)
         }
-        Err(status) if status.code() == Code::Unimplemented => Err(GapCause::OlderRelease),
         Err(status) => {
             tracing::debug!(
                 node,

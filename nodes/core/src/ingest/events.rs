@@ -1,18 +1,18 @@
-//! Intake from feature level 5: applies metric definitions, finds links, and writes the batch's event log.
+//! Applies metric definitions to a batch, finds its links, and writes its event log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::events::{Reading, nested, with_list_fields};
-use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id};
+use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id, UnitKey};
 use featureops_proto::internal::EXPOSURE_PREFIX;
 use featureops_proto::log::event_log::{Name, Source};
 use featureops_proto::log::{
-    Batch, DoorVerdict, EventLog, GroupFact, HeldOutFact, HoldoutSlotFact, OutcomeFact,
+    Batch, DoorVerdict, EventLog, GroupFact, HeldOutFact, HoldoutSlotFact, LinkFact, OutcomeFact,
 };
 use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict};
-use featureops_state::history::attribute_id;
+use featureops_state::apply::linking::attribute_id;
 use prost_types::{Struct, Value};
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
@@ -41,7 +41,6 @@ pub struct Envelope {
     /// Deduplicates a batch that has no producer.
     pub batch_id: Option<u64>,
     /// The indexes of the exposures whose experiment has stopped, and may not have chosen their variant.
-    #[doc(hidden)]
     pub uncertain_exposures: BTreeSet<u32>,
 }
 
@@ -68,6 +67,17 @@ pub fn note_sender(batch: &mut Batch, grant: Option<&Grant>) {
     }
 }
 
+/// The record that two ids are one person.
+pub(crate) fn link_record(unit_key: &UnitKey, anonymous: &str, user: &str) -> LinkFact {
+    let client_key = unit_key.client_key();
+    LinkFact {
+        anonymous_hash: unit_key.hash(anonymous.as_bytes()),
+        user_hash: unit_key.hash(user.as_bytes()),
+        anonymous_client_hash: client_key.hash(anonymous.as_bytes()),
+        user_client_hash: client_key.hash(user.as_bytes()),
+    }
+}
+
 /// Sets a value in a column that stays empty while all of its values are absent.
 fn set<T: Copy>(column: &mut Vec<T>, (at, len): (usize, usize), value: Option<T>, absent: T) {
     let Some(value) = value else { return };
@@ -91,15 +101,12 @@ struct Builder<'a> {
 }
 
 impl Door<'_> {
-    /// The batch as the log holds it at the cluster's feature level.
+    /// Validates each event, and returns the batch in the form that the log stores.
     ///
     /// # Errors
     /// The batch as a whole is out of bounds; nothing of it was counted.
     pub fn admit_events(&self, sent: &FactBatch, envelope: &Envelope) -> Result<Batch, Status> {
         let intake = self.published.registry.intake();
-        if !intake.is_available() {
-            return self.admit(sent);
-        }
         let (environment, batch) = self.begin(sent, !envelope.is_empty())?;
         let mut builder = Builder {
             validator: self,
@@ -110,13 +117,10 @@ impl Door<'_> {
             batch,
             log: EventLog {
                 source: envelope.source.into(),
-                is_load: intake.keeps_ids
-                    && sent
-                        .producer
-                        .starts_with(featureops_proto::LOAD_PRODUCER_PREFIX),
-                replacing_load: replacing_load(&sent.producer)
-                    .filter(|_| intake.replaces_rows)
-                    .unwrap_or(0),
+                is_load: sent
+                    .producer
+                    .starts_with(featureops_proto::LOAD_PRODUCER_PREFIX),
+                replacing_load: replacing_load(&sent.producer).unwrap_or(0),
                 ..EventLog::default()
             },
             names: BTreeMap::new(),
@@ -183,8 +187,7 @@ impl<'a> Builder<'a> {
         let [anonymous_hash, user_hash] =
             [anonymous, user].map(|id| self.validator.unit_key.hash(id.as_bytes()));
         if self.links.insert((anonymous_hash, user_hash)) {
-            let intake = self.validator.published.registry.intake();
-            let link = intake.link(self.validator.unit_key, anonymous, user);
+            let link = link_record(self.validator.unit_key, anonymous, user);
             self.batch.links.push(link);
         }
         anonymous_hash
@@ -265,8 +268,7 @@ impl<'a> Builder<'a> {
         self.keep(event, properties, &record, &groups);
 
         // The state machine drops the loaded rows of an erased account, whether a metric reads them or not.
-        let is_checked_row = self.log.is_load && validator.published.registry.intake().unifies_ids;
-        if is_checked_row {
+        if self.log.is_load {
             self.add_groups(index, &groups);
         }
         if self.log.replacing_load != 0 {
@@ -319,7 +321,7 @@ impl<'a> Builder<'a> {
                 Err(verdict) => self.reject(index, verdict),
             }
 
-            if !is_checked_row || index != record.index {
+            if !self.log.is_load || index != record.index {
                 self.add_groups(index, &groups);
             }
         }
@@ -361,11 +363,11 @@ impl<'a> Builder<'a> {
         set(
             &mut self.log.ids,
             (at, self.events),
-            (is_kept && intake.keeps_ids).then_some(id),
+            is_kept.then_some(id),
             0,
         );
 
-        if is_kept && self.log.is_load && intake.replaces_rows {
+        if is_kept && self.log.is_load {
             let content = keyed_content(self.validator.unit_key, id, content(event));
             set(&mut self.log.contents, (at, self.events), Some(content), 0);
         }
@@ -381,9 +383,6 @@ impl<'a> Builder<'a> {
             && let Some(receipt) = validator.open(&event.receipt, id.as_str())
         {
             // The receipt was issued before the sign-in. Other experiments and erasures still need the user's id.
-            if !intake.unifies_ids {
-                record.unit_hash = record.anonymous_hash;
-            }
             record.receipt = Some(validator.receipt_record(receipt));
             record.bad_receipt = false;
             record.unverified_receipt = None;

@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use featureops_actors::supervisor::idle;
 use featureops_cluster::environment::BoxFuture;
+use featureops_proto::internal::backoff::Backoff;
 use featureops_proto::internal::units::WEEK_MINUTES;
 use featureops_proto::log::{
     Batch, BatchReply, CovariateFact, ExposureFact, HeldOutFact, HoldoutSlotFact, LinkFact,
@@ -45,9 +46,8 @@ pub const BATCH_WAIT: Duration = Duration::from_millis(5);
 const BUSY_BATCH: usize = 64;
 const BUSY_BATCH_WAIT: Duration = Duration::from_millis(20);
 const GATHER_INTERVAL: Duration = Duration::from_millis(1);
-/// The first pause before a batch is sent again. It doubles with each attempt, up to `RETRY_MAX`.
-const RETRY_FIRST: Duration = Duration::from_millis(50);
-const RETRY_MAX: Duration = Duration::from_secs(2);
+/// The waits before a batch is sent again.
+const RETRY: Backoff = Backoff::from_millis(50, 2_000);
 /// The cache of known exposures is split into this many parts, each with its own lock.
 const SHARDS: usize = 16;
 const REPEATS_PER_SHARD: usize = 2_048;
@@ -563,7 +563,7 @@ async fn send(
     batch: Batch,
     exposed: Vec<(Exposed, u128)>,
 ) {
-    let mut pause = RETRY_FIRST;
+    let mut backoff = RETRY;
     loop {
         let forgotten = exposures.forgotten.load(Ordering::Acquire);
         match log.record(batch.clone()).await {
@@ -613,8 +613,7 @@ async fn send(
                     "retrying automatic exposures"
                 );
 
-                tokio::time::sleep(pause).await;
-                pause = pause.saturating_mul(2).min(RETRY_MAX);
+                tokio::time::sleep(backoff.next_wait()).await;
             }
         }
     }

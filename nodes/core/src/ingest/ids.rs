@@ -1,4 +1,4 @@
-//! The hashes of event ids and of loaded rows. Not a stable interface.
+//! The hashes of event ids and of loaded rows.
 
 use featureops_evaluation::UnitKey;
 use featureops_proto::unix_ms;

@@ -7,7 +7,6 @@ pub mod dimensions;
 pub mod events;
 pub mod exposures;
 pub mod fixed_point;
-#[doc(hidden)]
 pub mod ids;
 pub mod properties;
 pub mod validation;

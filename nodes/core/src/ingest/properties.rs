@@ -218,7 +218,6 @@ impl<'o> Object<'o> {
     }
 
     /// A list that the node makes, which is kept whole at any length. An empty one is left out.
-    #[doc(hidden)]
     pub fn add_list<'t>(&mut self, name: &str, items: impl Iterator<Item = &'t str>) {
         let mut items = items.peekable();
         if items.peek().is_none() {
@@ -346,7 +345,6 @@ impl Keep<'_> {
 }
 
 /// The property under which the history has the hash of an attribute that an experiment is randomized by.
-#[doc(hidden)]
 #[must_use]
 pub fn account_property(attribute: &str, hash: u64) -> (String, Value) {
     let text = hash.cast_signed().to_string();

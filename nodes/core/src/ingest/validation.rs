@@ -57,40 +57,6 @@ pub struct Door<'a> {
 }
 
 impl Door<'_> {
-    /// Validates each event, and returns the batch in the form that the log stores.
-    ///
-    /// # Errors
-    /// The batch as a whole is out of bounds; nothing of it was counted.
-    pub fn admit(&self, batch: &FactBatch) -> Result<Batch, Status> {
-        let (environment, mut admitted) = self.begin(batch, false)?;
-        let mut index = 0u32;
-        for exposure in &batch.exposures {
-            match self.exposure(environment, index, exposure) {
-                Ok(record) => admitted.exposures.push(record),
-                Err(verdict) => admitted.door.push(DoorVerdict {
-                    index,
-                    verdict: verdict.into(),
-                }),
-            }
-
-            index += 1;
-        }
-
-        for outcome in &batch.outcomes {
-            match self.outcome(environment, index, outcome) {
-                Ok(record) => admitted.outcomes.push(record),
-                Err(verdict) => admitted.door.push(DoorVerdict {
-                    index,
-                    verdict: verdict.into(),
-                }),
-            }
-
-            index += 1;
-        }
-
-        Ok(admitted)
-    }
-
     /// Checks what applies to the whole batch, such as its size. Returns its environment, and an empty batch for the
     /// valid events to be added to.
     pub(super) fn begin<'b>(
@@ -207,24 +173,6 @@ impl Door<'_> {
                 self.unusable,
             ),
             ..ExposureFact::default()
-        })
-    }
-
-    fn outcome(
-        &self,
-        environment: &str,
-        index: u32,
-        event: &Outcome,
-    ) -> Result<OutcomeFact, Verdict> {
-        check_outcome(event)?;
-        let Some(metric) = self.published.registry.metric(environment, &event.metric) else {
-            return Err(Verdict::UnknownMetric);
-        };
-        let value = fixed_point(&metric, event.value)?;
-        Ok(OutcomeFact {
-            metric: metric.number,
-            value,
-            ..self.unmeasured(environment, index, event)?
         })
     }
 
@@ -383,7 +331,6 @@ fn check_producer(producer: &str) -> Result<(), Status> {
 
 /// Removes the malformed events from a batch, and returns the reason for each.
 /// Events that only name an unknown metric stay.
-#[doc(hidden)]
 pub fn remove_invalid(outcomes: &mut Vec<Outcome>) -> Vec<EventVerdict> {
     let mut verdicts = Vec::new();
     let mut index = 0;
@@ -539,6 +486,7 @@ mod tests {
     use featureops_proto::v1::{Arm, Experiment, Metric, experiment};
 
     use super::*;
+    use crate::ingest::events::Envelope;
 
     fn published() -> Published {
         let mut published = Published::default();
@@ -596,7 +544,7 @@ mod tests {
             unusable: &unusable,
             now_ms,
         }
-        .admit(batch)
+        .admit_events(batch, &Envelope::default())
     }
 
     #[test]

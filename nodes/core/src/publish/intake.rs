@@ -1,14 +1,13 @@
-//! What intake must know from feature level 5: which metrics read an event, what the history keeps, and who is linked.
+//! What intake must know: which metrics read an event, what the history keeps, and who is linked.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::Arc;
 
 use featureops_evaluation::events::{EventReader, nested};
-use featureops_evaluation::{Context, UnitKey, segments_of};
-use featureops_proto::log::LinkFact;
+use featureops_evaluation::{Context, segments_of};
 use featureops_proto::v1::{HistorySettings, Metric};
-use featureops_state::{Identities, State, history};
+use featureops_state::{Identities, State};
 use prost_types::value::Kind;
 
 use super::publisher::Published;
@@ -79,16 +78,7 @@ pub struct Intake {
     environments: Arc<BTreeMap<String, Arc<Definitions>>>,
     /// By experiment number.
     unit_attributes: Arc<BTreeMap<u32, Arc<str>>>,
-    is_available: bool,
     records_history: bool,
-    /// The cluster's feature level keeps event ids in the history.
-    pub(crate) keeps_ids: bool,
-    /// The cluster knows replacing loads, and keeps the fingerprints of loaded rows.
-    pub(crate) replaces_rows: bool,
-    /// The cluster counts an event with a receipt for every experiment, and its holdouts take whole people and accounts.
-    pub(crate) unifies_ids: bool,
-    /// The cluster stores the hashes under which providers and relays know ids.
-    has_client_hashes: bool,
     keep: Arc<[String]>,
     no_keep: Arc<[String]>,
     settings_revision: (usize, u64),
@@ -97,12 +87,6 @@ pub struct Intake {
 }
 
 impl Intake {
-    /// Whether the cluster's feature level has links and definitions.
-    #[must_use]
-    pub fn is_available(&self) -> bool {
-        self.is_available
-    }
-
     #[must_use]
     pub fn records_history(&self) -> bool {
         self.records_history
@@ -131,29 +115,9 @@ impl Intake {
     }
 
     /// The enrollments and links of the running experiments.
-    #[doc(hidden)]
     #[must_use]
     pub const fn identities(&self) -> &Identities {
         &self.identities
-    }
-
-    /// The key of the hashes under which providers and relays know ids. `None` below feature level 9.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn client_key(&self, unit_key: &UnitKey) -> Option<UnitKey> {
-        self.has_client_hashes.then(|| unit_key.client_key())
-    }
-
-    /// The record that two ids are one person.
-    pub(crate) fn link(&self, unit_key: &UnitKey, anonymous: &str, user: &str) -> LinkFact {
-        let client_key = self.client_key(unit_key);
-        let client_hash = |id: &str| client_key.as_ref().map_or(0, |key| key.hash(id.as_bytes()));
-        LinkFact {
-            anonymous_hash: unit_key.hash(anonymous.as_bytes()),
-            user_hash: unit_key.hash(user.as_bytes()),
-            anonymous_client_hash: client_hash(anonymous),
-            user_client_hash: client_hash(user),
-        }
     }
 
     pub(super) fn note_served(&self, experiment: u32, generation: u32, unit_hash: u64) {
@@ -174,11 +138,6 @@ impl Intake {
     }
 
     pub(super) fn refresh(&mut self, state: &State) {
-        self.is_available = state.feature_level() >= history::LEVEL;
-        self.keeps_ids = state.feature_level() >= featureops_state::loads::LEVEL;
-        self.replaces_rows = state.feature_level() >= featureops_state::loads::REPLACING_LEVEL;
-        self.has_client_hashes = state.feature_level() >= featureops_state::client_hashes::LEVEL;
-        self.unifies_ids = state.feature_level() >= featureops_proto::internal::levels::UNIFIED_IDS;
         self.records_history = state.records_history();
         let revision = state.stored_revision::<HistorySettings>();
         if std::mem::replace(&mut self.settings_revision, revision) != revision {

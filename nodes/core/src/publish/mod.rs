@@ -5,6 +5,5 @@ pub mod intake;
 pub mod membership;
 pub mod publisher;
 pub mod registry;
-#[doc(hidden)]
 pub mod user_sets;
 pub mod view;

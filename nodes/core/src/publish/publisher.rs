@@ -235,7 +235,6 @@ impl Publisher {
 
     /// Subscribes to a counter that rises when a definition changes.
     /// Unlike the log position, it stays the same for clock ticks and events.
-    #[doc(hidden)]
     pub fn revisions(&self) -> watch::Receiver<u64> {
         self.revision.subscribe()
     }

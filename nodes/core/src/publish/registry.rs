@@ -159,7 +159,6 @@ impl StickyArms for Registry {
 
 impl Registry {
     /// Rises with every publication that may change what an in-process client or a relay must know.
-    #[doc(hidden)]
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
@@ -244,7 +243,6 @@ impl Registry {
     }
 
     /// The experiments of an environment, in any state.
-    #[doc(hidden)]
     pub fn experiments_in(&self, environment: &str) -> impl Iterator<Item = &ExperimentEntry> {
         let by_key = self.experiments.get(environment).into_iter();
         by_key.flat_map(|by_key| by_key.values()).map(AsRef::as_ref)

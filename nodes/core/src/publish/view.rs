@@ -13,7 +13,7 @@ use prost_types::Struct;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::Core;
-use crate::ingest::events::Envelope;
+use crate::ingest::events::{Envelope, link_record};
 use crate::ingest::exposures::{Exposed, Implied, Told};
 use crate::ingest::validation::unix_minute;
 use crate::ingest::{covariates, dimensions};
@@ -126,7 +126,6 @@ impl<'a> View<'a> {
     }
 
     /// Whether this node's flags are at most a few seconds behind the cluster's.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_current(&self) -> bool {
         crate::replication::freshness::is_current(self.core, self.published.snapshot.log_time_ms())
@@ -205,7 +204,7 @@ impl<'a> View<'a> {
             (None, None) => return,
         };
 
-        let anonymous = context.anonymous_id().filter(|_| intake.is_available());
+        let anonymous = context.anonymous_id();
         let anonymous_hash = anonymous.map_or(0, |id| key.hash(id.as_str().as_bytes()));
         let exposed = Exposed {
             experiment: assignment.experiment,
@@ -252,9 +251,6 @@ impl<'a> View<'a> {
 
         let implied = || {
             let record = values().record(exposed, unix_minute(self.stamp_ms));
-            if !intake.is_available() {
-                return Implied::Exposure(record, None);
-            }
             if anonymous_hash == 0 {
                 intake.note_served(exposed.experiment, exposed.generation, unit_hash);
             }
@@ -291,7 +287,6 @@ impl<'a> View<'a> {
     /// Only a rollout that compares business metrics per user needs it.
     ///
     /// `read_ms` is the time of a client's own evaluation. `None` means now.
-    #[doc(hidden)]
     pub fn expose_to_rollout(
         &self,
         flag: &CompiledFlag,
@@ -443,7 +438,7 @@ impl<'a> View<'a> {
         out: &mut Envelope,
     ) {
         if let Some(user_hash) = self.user_hash(context) {
-            let slots = slots_to_remember(flag, context, self.unifies_ids());
+            let slots = slots_to_remember(flag, context);
             out.holdout_slots
                 .extend(slots.map(|slot| slot_record(slot, user_hash)));
         }
@@ -465,10 +460,6 @@ impl<'a> View<'a> {
         Some(self.core.unit_key.get()?.hash(context.unit()?.as_bytes()))
     }
 
-    fn unifies_ids(&self) -> bool {
-        self.published.registry.intake().unifies_ids
-    }
-
     /// `None` if the context lacks the id by which the holdout takes its units.
     fn side<'f>(
         &self,
@@ -480,7 +471,7 @@ impl<'a> View<'a> {
         let account = match flag.holdout_attribute(experiment) {
             None => None,
             Some(name) => {
-                let key = self.core.unit_key.get().filter(|_| self.unifies_ids())?;
+                let key = self.core.unit_key.get()?;
                 Some(key.hash_account(name, context.attribute(name))?)
             }
         };
@@ -564,7 +555,7 @@ impl<'a> View<'a> {
     }
 
     fn report_slots(&self, flag: &CompiledFlag, context: &Context<'_>) {
-        for slot in slots_to_remember(flag, context, self.unifies_ids()) {
+        for slot in slots_to_remember(flag, context) {
             let Some(unit_hash) = self.user_hash(context) else {
                 return;
             };
@@ -587,8 +578,7 @@ impl<'a> View<'a> {
     fn link_of(&self, context: &Context<'_>) -> Option<LinkFact> {
         let anonymous = context.anonymous_id()?;
         let key = self.core.unit_key.get()?;
-        let intake = self.published.registry.intake();
-        Some(intake.link(key, anonymous.as_str(), context.unit()?))
+        Some(link_record(key, anonymous.as_str(), context.unit()?))
     }
 
     fn link(&self, context: &Context<'_>) {
@@ -600,7 +590,7 @@ impl<'a> View<'a> {
             return;
         };
 
-        if self.published.registry.intake().is_available() && self.has_flags() {
+        if self.has_flags() {
             let [anonymous_hash, user_hash] =
                 [anonymous.as_str(), user].map(|id| key.hash(id.as_bytes()));
             let exposed = Exposed {
@@ -614,22 +604,8 @@ impl<'a> View<'a> {
             self.core
                 .exposures
                 .imply_with(self.environment, exposed, other, || {
-                    let intake = self.published.registry.intake();
-                    Implied::Link(intake.link(key, anonymous.as_str(), user))
+                    Implied::Link(link_record(key, anonymous.as_str(), user))
                 });
         }
-    }
-
-    /// Whether the experiment behind this evaluation also counts bulk evaluations as exposures.
-    #[must_use]
-    pub fn bulk_exposes(&self, evaluation: &Evaluation<'_>) -> bool {
-        evaluation
-            .assignment
-            .and_then(|assignment| {
-                self.published
-                    .registry
-                    .experiment_by_number(assignment.experiment)
-            })
-            .is_some_and(|experiment| experiment.bulk_exposes)
     }
 }

@@ -22,14 +22,12 @@ use crate::refusal::Failure;
 
 /// Metadata of an answer that may lack what was acknowledged elsewhere.
 pub const STALE: (HeaderName, HeaderValue) = (
-    HeaderName::from_static("featureops-stale"),
+    HeaderName::from_static(featureops_proto::STALE_HEADER),
     HeaderValue::from_static("true"),
 );
 /// The header with the log position of the state that an evaluation read.
-#[doc(hidden)]
 pub const POSITION: HeaderName = HeaderName::from_static("featureops-position");
 /// A proxy's request header. A node that may be behind then answers with status 503, so that the proxy asks another.
-#[doc(hidden)]
 pub const IF_CURRENT: HeaderName = HeaderName::from_static("featureops-if-current");
 /// The leader ticks twice a second, and an election takes about one.
 const CURRENT_MS: i64 = 3_000;
@@ -59,7 +57,6 @@ const WITHOUT_BARRIER: &[&str] = &[
 /// Whether evaluations of a state with this log time are at most seconds behind the cluster. It asks nobody.
 ///
 /// The monotonic clock shows ticks that have stopped, and the wall clock shows old ones that a node is catching up on.
-#[doc(hidden)]
 #[must_use]
 pub fn is_current(core: &Core, log_time_ms: i64) -> bool {
     let monotonic_ms = core.clock.monotonic_ms();
@@ -77,7 +74,6 @@ pub fn is_current(core: &Core, log_time_ms: i64) -> bool {
 }
 
 /// The published position, and whether it is current.
-#[doc(hidden)]
 #[must_use]
 pub fn status(core: &Core) -> (u64, bool) {
     let snapshot = &core.publisher.load().snapshot;

@@ -13,8 +13,7 @@ use featureops_cluster::peer::Secret;
 use featureops_cluster::storage::way_out;
 use featureops_evaluation::UnitKey;
 use featureops_proto::log::{Initialize, ReceiptKey, entry, reply};
-use featureops_state::{FIRST_FEATURE_LEVEL, State};
-use prost::Message as _;
+use featureops_state::State;
 
 use crate::access::caller;
 use crate::replication::replica::Replica;
@@ -143,21 +142,17 @@ pub async fn give_identity(
         }),
         now_ms: clock.unix_ms(),
         // A new cluster starts at this build's level. Older releases are rejected when they try to join.
-        feature_level: match replica.read(State::feature_level_max) {
-            FIRST_FEATURE_LEVEL => 0,
-            level => level,
-        },
+        feature_level: replica.read(State::feature_level_max),
     };
 
     let entry = caller::entry(
         caller::system("start"),
         entry::Command::Initialize(initialize),
-    )
-    .encode_to_vec();
+    );
 
     let mut last = String::new();
     for _ in 0..IDENTITY_ATTEMPTS {
-        match replica.propose(entry.clone()).await {
+        match replica.propose(&entry).await {
             Ok((_, answered)) => match answered.result {
                 // An earlier unanswered attempt succeeded.
                 Some(reply::Result::Refusal(_)) if replica.read(State::is_initialized) => break,

@@ -8,8 +8,9 @@ use std::sync::Arc;
 use featureops_actors::supervisor::idle;
 use featureops_cluster::environment::BoxFuture;
 use featureops_cluster::{EffectSink, Environment, Health, Member, Options, ProposeError};
-use featureops_proto::log::{Batch, BatchReply, Reply, entry};
+use featureops_proto::log::{Batch, BatchReply, Entry, Reply};
 use featureops_state::State;
+use prost::Message as _;
 use tracing::Instrument as _;
 
 use crate::StartError;
@@ -48,13 +49,17 @@ impl Replica {
         })
     }
 
-    /// Proposes an encoded entry; answers once it is durable and applied here.
+    /// Proposes an entry; answers once it is durable and applied here.
     ///
     /// # Errors
     /// There was no answer.
     #[inline(never)]
-    pub fn propose(&self, entry: Vec<u8>) -> BoxFuture<'_, Result<(u64, Reply), Failure>> {
-        Box::pin(async move { idle(self.0.propose(entry.into())).await.map_err(failure) })
+    pub fn propose<'a>(&'a self, entry: &'a Entry) -> BoxFuture<'a, Result<(u64, Reply), Failure>> {
+        Box::pin(async move {
+            self.check_storable(entry).await?;
+            let proposed = self.0.propose(entry.encode_to_vec().into());
+            idle(proposed).await.map_err(failure)
+        })
     }
 
     /// Proposes without forwarding, for entries that only the leader may issue.
@@ -62,26 +67,28 @@ impl Replica {
     /// # Errors
     /// There was no reply, or this node is not the leader.
     #[inline(never)]
-    pub fn propose_here(&self, entry: Vec<u8>) -> BoxFuture<'_, Result<(u64, Reply), Failure>> {
+    pub fn propose_here<'a>(
+        &'a self,
+        entry: &'a Entry,
+    ) -> BoxFuture<'a, Result<(u64, Reply), Failure>> {
         Box::pin(async move {
-            idle(self.0.propose_here(entry.into()))
-                .await
-                .map_err(failure)
+            self.check_storable(entry).await?;
+            let proposed = self.0.propose_here(entry.encode_to_vec().into());
+            idle(proposed).await.map_err(failure)
         })
     }
 
-    /// Keeps a command out of the log while members may run a release that cannot decode it.
-    ///
     /// # Errors
-    /// The cluster's feature level is too low for the command.
-    pub async fn check_feature_level(&self, command: &entry::Command) -> Result<(), tonic::Status> {
-        let check = || self.read(|state| state.check_feature_level_of(command));
-        if check().is_ok() {
+    /// The entry must wait until the cluster has raised its feature level.
+    pub async fn check_storable(&self, entry: &Entry) -> Result<(), Failure> {
+        let can_store = || self.read(|state| state.can_store(entry));
+        if can_store() {
             return Ok(());
         }
+
         // This replica may not have applied a recent raise yet.
         self.current().await?;
-        check().map_err(|error| crate::refusal::refused(&error))
+        can_store().then_some(()).ok_or(Failure::Upgrading)
     }
 
     /// Checks that this node can accept writes now.

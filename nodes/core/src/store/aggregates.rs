@@ -51,14 +51,12 @@ impl AggregateWriter {
     }
 
     /// Whether guardrails judge by its points.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_guarded(&self) -> bool {
         self.kind.name.starts_with("guard-") || self.kind.name.starts_with("telemetry-service")
     }
 
     /// Whether the log has acknowledged every point.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.pending.is_empty() && self.batch.points.is_empty()
@@ -73,7 +71,7 @@ impl AggregateWriter {
     /// Sends all points. After an error or a cancellation, the next call resumes without counting any twice.
     ///
     /// # Errors
-    /// A batch was not acknowledged, for example without a quorum or below the kind's feature level.
+    /// A batch was not acknowledged, for example without a quorum.
     pub async fn flush(&mut self, replica: &Replica) -> Result<(), Status> {
         while let Some(batch) = self.unacknowledged() {
             super::propose(

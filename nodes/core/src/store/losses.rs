@@ -12,7 +12,6 @@ use crate::Core;
 const REPORTS_PER_PERIOD: i64 = 4;
 
 /// One process's reports about one feed.
-#[doc(hidden)]
 pub struct LossWriter {
     feed: Feed,
     node: u64,
@@ -58,15 +57,11 @@ impl LossWriter {
         }
     }
 
-    fn is_supported(core: &Core) -> bool {
-        core.replica.read(State::feature_level) >= LOSSES.level
-    }
-
     /// Keeps losses for [`Self::flush`]. If the log is away for so long that they find no room, the missing reports show the gap.
     pub fn add(&mut self, core: &Core, tally: Tally) {
         let now_ms = core.log_time_ms();
         let start_ms = now_ms - now_ms % core.replica.read(State::telemetry_period_ms);
-        for (labels, count) in tally.into_counts().filter(|_| Self::is_supported(core)) {
+        for (labels, count) in tally.into_counts() {
             self.losses.add(labels.into(), start_ms, &[count as f64]);
         }
     }
@@ -84,9 +79,6 @@ impl LossWriter {
     /// # Errors
     /// The log did not acknowledge the report. The next call sends it again.
     pub async fn confirm(&mut self, core: &Core, is_last: bool) -> Result<(), Status> {
-        if !Self::is_supported(core) {
-            return Ok(());
-        }
         let now_ms = core.log_time_ms();
         let period_ms = core.replica.read(State::telemetry_period_ms);
 

@@ -8,9 +8,7 @@ mod losses;
 pub use aggregates::AggregateWriter;
 use featureops_proto::log::{Done, entry, reply};
 use featureops_state::store::{Resource, Stored, blob_digest, parse_record_name, put_blob};
-#[doc(hidden)]
 pub use losses::LossWriter;
-use prost::Message as _;
 use tonic::Status;
 
 use crate::access::caller;
@@ -67,9 +65,8 @@ pub async fn propose(
     task: &str,
     command: entry::Command,
 ) -> Result<Done, Status> {
-    replica.check_feature_level(&command).await?;
     let entry = caller::entry(caller::system(task), command);
-    match replica.propose(entry.encode_to_vec()).await?.1.result {
+    match replica.propose(&entry).await?.1.result {
         Some(reply::Result::Done(done)) => Ok(done),
         Some(reply::Result::Refusal(error)) => Err(refusal::refused(&error)),
         Some(reply::Result::Ingested(_)) | None => {

@@ -3,7 +3,6 @@
 use crate::refusal::Hinted as _;
 use featureops_evaluation::{as_float, lint};
 use featureops_proto::internal::flag::{fixed_variant, off_variant, on_variant};
-use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::new_rule_id;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
@@ -86,17 +85,7 @@ fn divide(held: &Flag, mut share: Share, past: &[Flag]) -> Result<Flag, Status> 
     Ok(flag)
 }
 
-/// The edited flag as a cluster at this feature level can store it.
-#[doc(hidden)]
-#[must_use]
-pub fn for_level(flag: Flag, feature_level: u32) -> Flag {
-    if feature_level >= levels::EXACT_UNDO || !flag.disabled_serves_off {
-        return flag;
-    }
-    off_by_rules(flag)
-}
-
-/// Turns a flag off by removing its rules and overrides. Before `disabled_serves_off`, a flag whose safe variant is on had no other way.
+/// Turns a flag off by removing its rules and overrides, as a stored switch-off without `disabled_serves_off` did.
 pub(super) fn off_by_rules(mut flag: Flag) -> Flag {
     switch_on(&mut flag);
     flag.default_variant = off_variant(&flag).cloned();

@@ -230,7 +230,7 @@ impl Applied<'_> {
         Ok(reverted)
     }
 
-    /// The edit as it was applied below feature level 10, if it is a switch-off that then removed the flag's rules.
+    /// The edit as it was applied, if it is a stored switch-off that removed the flag's rules.
     fn as_off_by_rules(&self, now: &Flag) -> Option<Self> {
         let is_still_off = !now.disabled
             && now.forced.is_empty()

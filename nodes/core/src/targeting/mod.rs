@@ -2,14 +2,12 @@
 //!
 //! Commands, the console, `ask`, rollouts and schedules all use [`edit`]. Nothing here reads a clock or writes anything.
 
-#[doc(hidden)]
 pub mod drawing;
 pub mod edit;
 mod end;
 pub mod exclusion;
 pub mod intent;
 mod partial_end;
-#[doc(hidden)]
 pub mod recall;
 pub mod share;
 pub mod timeline;

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{FIELDS, copy, off_variant};
-use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::{
     edits, highest_rule_number, is_active, note_absorbed_rules,
 };
@@ -156,7 +155,6 @@ pub struct Timeline {
     /// The names of the schedules whose author has lost the right to make them.
     without_rights: BTreeSet<String>,
     highest_rule_number: u32,
-    feature_level: u32,
     environment: Environment,
 }
 
@@ -197,7 +195,6 @@ impl Timeline {
                 .filter(|name| state.schedule_lacks_rights(name))
                 .collect(),
             highest_rule_number: state.highest_rule_number(environment, key),
-            feature_level: state.feature_level(),
             environment: state.environment(environment),
             pending,
             past,
@@ -281,8 +278,7 @@ impl Timeline {
         let edited = edits(start).try_fold(self.flag.clone(), |flag, edit| {
             edit::apply_with_past(&flag, edit, past())
         });
-        let edited = edited.map_err(|status| status.message().to_owned())?;
-        let mut flag = edit::for_level(edited, self.feature_level);
+        let mut flag = edited.map_err(|status| status.message().to_owned())?;
         self.check_start(start, &flag)?;
         edit::number_new_rules(&self.flag, &mut flag, self.highest_rule_number);
         for end in ends
@@ -395,11 +391,9 @@ impl Timeline {
         let unexpected = merged.conflicts.iter().skip_while(is_expected).take(1);
         three_way::refusal(&Vec::from_iter(unexpected.cloned()))?;
 
-        if self.feature_level >= levels::EXACT_UNDO {
-            match crate::rebase::named_paths(change.update_mask.as_ref()) {
-                Some(paths) => definition::keep_meaning(&mut merged.value, &self.flag, paths),
-                None => definition::keep_meaning_of_whole(&mut merged.value, &self.flag),
-            }
+        match crate::rebase::named_paths(change.update_mask.as_ref()) {
+            Some(paths) => definition::keep_meaning(&mut merged.value, &self.flag, paths),
+            None => definition::keep_meaning_of_whole(&mut merged.value, &self.flag),
         }
         Ok(merged.value)
     }
@@ -434,14 +428,13 @@ impl Timeline {
         Some((ended.flag, remark))
     }
 
-    /// For a schedule that stores fields: a raw edit, or any schedule from before feature level 8. Also returns its remark.
+    /// For a schedule that stores fields: a raw edit, or any schedule without an intent. Also returns its remark.
     fn write_fields(&self, name: &str, change: &ScheduledChange) -> Result<(Flag, String), String> {
         let was_reviewed = ["change-", "ask-"]
             .iter()
             .any(|prefix| key_of(name).starts_with(prefix));
         let is_end = was_reviewed && name.ends_with("-end");
-        let ends_by_items =
-            featureops_state::changes::is_end(name) && self.feature_level >= levels::MERGED_LISTS;
+        let ends_by_items = featureops_state::changes::is_end(name);
         let (merged, remark) = match ends_by_items.then(|| self.end_by_items(change)).flatten() {
             Some(ended) => ended,
             None => (self.merged(change, is_end)?, String::new()),
@@ -497,9 +490,7 @@ impl Timeline {
             _ if self.flag.archived => return Err("the flag is archived".to_owned()),
             (Some(end), Some(Action::Change(_))) if end.is_end => {
                 let mut ended = self.end(end, &mut revised)?;
-                if self.feature_level >= levels::EXACT_UNDO {
-                    definition::follow_default(&mut ended, &self.flag);
-                }
+                definition::follow_default(&mut ended, &self.flag);
                 ended
             }
             (Some(start), Some(Action::Change(_))) => {

@@ -4,7 +4,6 @@ pub(crate) mod attributes;
 mod counters;
 pub(crate) mod distinct;
 pub mod read;
-#[doc(hidden)]
 pub mod relayed;
 mod requests;
 pub mod rule_attributes;
@@ -22,7 +21,7 @@ use featureops_evaluation::{CompiledFlag, Context, Evaluation};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::{EvaluationError, LocalEvaluation, Reason};
 use featureops_state::guards::series::EVALUATIONS;
-use featureops_state::learning::{FREQUENT_KEYS, KEYLESS, TRAFFIC, UNKNOWN_KEYS, USAGE, USERS};
+use featureops_state::learning::{FREQUENT_KEYS, KEYLESS, TRAFFIC, USAGE, USERS};
 use featureops_state::relays::WRONG_TYPES;
 use sample::Samples;
 use tokio::sync::Mutex;
@@ -48,7 +47,7 @@ pub struct Usage {
     counters: Counters,
     pub samples: Samples,
     pub(crate) gatherer: Gatherer,
-    writers: Mutex<[AggregateWriter; 8]>,
+    writers: Mutex<[AggregateWriter; 7]>,
 }
 
 impl Usage {
@@ -62,7 +61,6 @@ impl Usage {
             writers: Mutex::new(
                 [
                     &USAGE,
-                    &UNKNOWN_KEYS,
                     &TRAFFIC,
                     &USERS,
                     &KEYLESS,
@@ -120,7 +118,6 @@ pub fn note_missing_key(
 }
 
 /// Counts reads that got the code default because they asked for another type than the flag has.
-#[doc(hidden)]
 pub fn wrong_type(view: &View<'_>, key: &str, reads: u64) {
     view.host().usage.counters.add_many(
         Series::WrongType,
@@ -231,7 +228,6 @@ async fn send(core: &Core) {
     let mut writers = core.usage.writers.lock().await;
     let [
         flags,
-        unknown,
         traffic,
         users,
         keyless,
@@ -240,7 +236,6 @@ async fn send(core: &Core) {
         evaluations,
     ] = &mut *writers;
 
-    let level = core.replica.read(|state| state.feature_level());
     let (unknown_keys, others): (Vec<_>, Vec<_>) = core
         .usage
         .counters
@@ -254,16 +249,13 @@ async fn send(core: &Core) {
             Series::Flag => {
                 let environment = count.labels.first().cloned().unwrap_or_default();
                 traffic.add(vec![environment, SINGLE.to_owned()], count.last_ms, &values);
-                if let Some(period_ms) =
-                    rollout_period_ms(core, &count.labels).filter(|_| level >= EVALUATIONS.level)
-                {
+                if let Some(period_ms) = rollout_period_ms(core, &count.labels) {
                     let start_ms = count.last_ms - count.last_ms % period_ms;
                     evaluations.add(count.labels.clone(), start_ms, &[count.requests as f64]);
                 }
 
                 &mut *flags
             }
-            Series::Unknown if level < FREQUENT_KEYS.level => &mut *unknown,
             Series::Unknown => {
                 frequent.add(
                     count.labels,
@@ -274,9 +266,7 @@ async fn send(core: &Core) {
                 continue;
             }
             Series::Traffic => &mut *traffic,
-            Series::Keyless if level < KEYLESS.level => continue,
             Series::Keyless => &mut *keyless,
-            Series::WrongType if level < WRONG_TYPES.level => continue,
             Series::WrongType => &mut *wrong_types,
         };
 
@@ -284,7 +274,7 @@ async fn send(core: &Core) {
     }
 
     core.usage.samples.report_users(users);
-    if core.replica.health().leader.is_none() || level < USAGE.level {
+    if core.replica.health().leader.is_none() {
         return;
     }
     for writer in writers.iter_mut() {

@@ -66,7 +66,6 @@ pub fn keyless_evaluations(state: &State, environment: &str, flag: &str) -> u64 
 }
 
 /// Today's and yesterday's reads of a flag that asked for another type.
-#[doc(hidden)]
 pub fn wrong_type_reads(state: &State, environment: &str, flag: &str) -> u64 {
     let since_ms = (day_of(state.log_time_ms()) - 1) * DAY_MS;
     let points = state.aggregates(
@@ -90,7 +89,6 @@ pub fn hidden_clients(state: &State, environment: &str) -> bool {
 }
 
 /// Whether clients have asked for all flags since a time, but none for this flag.
-#[doc(hidden)]
 pub fn is_read_only_in_bulk(state: &State, environment: &str, flag: &str, since_ms: i64) -> bool {
     let is_recent = |values: &[f64]| {
         values

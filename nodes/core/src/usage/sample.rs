@@ -35,7 +35,6 @@ use crate::store::AggregateWriter;
 /// Gives shares a standard error of at most 0.55 points.
 pub(crate) const MAX_USERS: usize = 8_192;
 /// The frequent values of an attribute are those among this many users.
-#[doc(hidden)]
 pub const USERS_FOR_VALUES: usize = 500;
 /// One day's users in an answer to another node. Two days must fit a message between nodes.
 const MAX_ANSWER_BYTES: usize = 6 << 20;
@@ -455,7 +454,6 @@ pub struct Replayable {
     /// Different contexts that asked for the flag without a targeting key.
     pub keyless: Vec<Struct>,
     /// The sampled users who count for the flag only because they requested too many flags to list.
-    #[doc(hidden)]
     pub assumed_users: u64,
 }
 

@@ -1,4 +1,4 @@
-//! Batches of rows become sums of arms and segments; with `--unit` rows meet in [`Units`] first.
+//! Batches of rows become sums of arms and segments; with `--user-column` rows meet in [`Units`] first.
 
 use featureops_analysis::input::Layout;
 use featureops_analysis::metrics::{Kind, Metric};

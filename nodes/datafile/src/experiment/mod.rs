@@ -77,7 +77,6 @@ fn read(path: &Path, layout: &Layout, options: &Options) -> Result<Read, String>
 }
 
 /// `rows with order_id` stands for a column that is 1 in each row that has an `order_id`, and 0 in the others.
-#[doc(hidden)]
 pub const ROWS_WITH: &str = "rows with ";
 
 fn counted_column(name: &str) -> Option<&str> {

@@ -326,7 +326,7 @@ impl<'a> Tally<'a> {
             return Err("has a header and no rows".to_owned());
         }
         if self.rows == self.without_unit {
-            return Err("has no value in the --unit column".to_owned());
+            return Err("has no value in the column of --user-column".to_owned());
         }
         let position = |name: &String, option: &str| {
             arms.iter().position(|arm| arm == name).ok_or_else(|| {

@@ -3,12 +3,13 @@
 use std::io::Read;
 
 use csv::{ByteRecord, Reader, ReaderBuilder};
+use featureops_proto::internal::byte_order_mark;
 
 use super::encoding::Decoded;
 use super::sink::NOT_A_LIST;
 use super::{Sink, header};
 use crate::batch::Kind;
-use crate::options::{Header, Options};
+use crate::options::Header;
 
 /// On a tie the last one wins.
 const DELIMITERS: [u8; 4] = *b"|\t;,";
@@ -39,12 +40,7 @@ fn is_blank(field: &[u8]) -> bool {
 fn names(record: &ByteRecord) -> Vec<String> {
     record
         .iter()
-        .map(|field| {
-            String::from_utf8_lossy(field)
-                .trim_start_matches('\u{feff}')
-                .trim()
-                .to_owned()
-        })
+        .map(|field| String::from_utf8_lossy(field).trim().to_owned())
         .collect()
 }
 
@@ -60,14 +56,10 @@ fn sample_rows(sample: &str, delimiter: u8) -> Vec<Vec<String>> {
 }
 
 /// The delimiter and the number of title rows that fit the expected names and the rows below best.
-fn detect(sample: &str, options: &Options) -> (u8, usize) {
-    let candidates = options
-        .delimiter
-        .as_ref()
-        .map_or(DELIMITERS.as_slice(), std::slice::from_ref);
+fn detect(sample: &str, candidates: &[u8], expected: &[String]) -> (u8, usize) {
     let scored = candidates.iter().map(|delimiter| {
         let rows = sample_rows(sample, *delimiter);
-        let (titles, named) = header::find(&rows, &options.expected);
+        let (titles, named) = header::find(&rows, expected);
         let width = rows.get(titles).map_or(0, Vec::len);
         let fitting = rows
             .iter()
@@ -79,6 +71,13 @@ fn detect(sample: &str, options: &Options) -> (u8, usize) {
     scored
         .max_by_key(|(score, _)| *score)
         .map_or((b',', 0), |(_, layout)| layout)
+}
+
+/// The candidate that splits the first rows most evenly. On a tie the last one wins, and without candidates the comma.
+#[must_use]
+pub fn guess_delimiter(text: &str, candidates: &[u8]) -> u8 {
+    let (delimiter, _) = detect(text, candidates, &[]);
+    delimiter
 }
 
 fn looks_like_table(sample: &str) -> bool {
@@ -138,7 +137,9 @@ pub fn read(text: &mut Decoded<'_>, sample: &str, sink: &mut Sink) -> Result<(),
         return Err(NOT_A_LIST.to_owned());
     }
     let (delimiter, titles) = if has_header {
-        detect(sample, &sink.options)
+        let chosen = sink.options.delimiter.as_ref();
+        let candidates = chosen.map_or(DELIMITERS.as_slice(), std::slice::from_ref);
+        detect(sample, candidates, &sink.options.expected)
     } else {
         (0, 0)
     };
@@ -169,9 +170,8 @@ pub fn read(text: &mut Decoded<'_>, sample: &str, sink: &mut Sink) -> Result<(),
     while let Some(line) = next(&mut reader, &mut record)? {
         let bytes = record.as_slice();
         let width = record.len();
-        if names.len() > 1
-            && bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes) == header.as_slice()
-        {
+        // Files that were concatenated repeat their byte order mark with their header.
+        if names.len() > 1 && byte_order_mark::strip_bytes(bytes) == header.as_slice() {
             sink.note("repeated header rows were skipped".to_owned());
             continue;
         }
@@ -213,12 +213,6 @@ fn push_cells(record: &ByteRecord, selected: &[(usize, usize)], sink: &mut Sink)
     let whole = std::str::from_utf8(record.as_slice()).unwrap_or_default();
     for (position, index) in selected {
         let text = record.range(*position).and_then(|range| whole.get(range));
-        match text.or_else(|| std::str::from_utf8(record.get(*position)?).ok()) {
-            Some(text) => sink.cell(*index, Kind::Untyped, text.trim_ascii()),
-            None => sink.reject(format!(
-                "field {} is not UTF-8; correct it or set --encoding",
-                position + 1
-            )),
-        }
+        sink.cell(*index, Kind::Untyped, text.unwrap_or_default().trim_ascii());
     }
 }

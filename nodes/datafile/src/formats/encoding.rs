@@ -1,23 +1,26 @@
-//! Turns text in any common encoding into UTF-8 in which every line ends with a line feed.
+//! Decodes a stream into UTF-8 in which every line ends with a line feed.
+//!
+//! A byte order mark decides the encoding. Without one, it is the encoding that the caller names, or UTF-8.
 
 use std::io::{self, Cursor, Read};
 
-use chardetng::{EncodingDetector, Iso2022JpDetection, Utf8Detection};
-use encoding_rs::{Decoder, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
+
+use crate::options::Options;
 
 const CHUNK_BYTES: u64 = 256 << 10;
 const MAX_ROW_BYTES: usize = 64 << 20;
 
 pub struct Decoded<'a> {
     source: &'a mut dyn Read,
-    /// Unknown while all bytes are ASCII.
-    encoding: Option<&'static Encoding>,
-    decoder: Option<Decoder>,
+    decoder: Decoder,
+    /// Whether `--encoding` can change how this file is read.
+    suggests_option: bool,
+    /// An invalid byte follows the chunk. It is reported after the chunk is parsed, so that the error has the right line.
+    is_invalid: bool,
     chunk: Cursor<Vec<u8>>,
     last: Option<u8>,
     source_ended: bool,
-    /// The legacy encoding that was guessed.
-    pub guessed: Option<&'static str>,
     /// The last line had no line break.
     pub unterminated: bool,
     /// The parser has read past the end.
@@ -27,7 +30,7 @@ pub struct Decoded<'a> {
 }
 
 impl<'a> Decoded<'a> {
-    pub fn new(source: &'a mut dyn Read, label: Option<&str>) -> Result<Self, String> {
+    pub fn new(source: &'a mut dyn Read, options: &Options) -> Result<Self, String> {
         let lookup = |label: &str| {
             Encoding::for_label_no_replacement(label.as_bytes()).ok_or_else(|| {
                 format!(
@@ -36,14 +39,15 @@ impl<'a> Decoded<'a> {
             })
         };
 
+        let encoding = options.encoding.as_deref().map_or(Ok(UTF_8), lookup)?;
         let mut text = Self {
             source,
-            encoding: label.map(lookup).transpose()?,
-            decoder: None,
+            decoder: encoding.new_decoder(),
+            suggests_option: options.has_encoding_option,
+            is_invalid: false,
             chunk: Cursor::default(),
             last: None,
             source_ended: false,
-            guessed: None,
             unterminated: false,
             exhausted: false,
             row_bytes: 0,
@@ -51,9 +55,14 @@ impl<'a> Decoded<'a> {
 
         text.fill().map_err(super::message)?;
         if text.chunk.get_ref().iter().take(16).any(|byte| *byte == 0) {
-            return Err(
-                "is binary or UTF-32; save it as UTF-8 CSV, JSON Lines, xlsx or Parquet".to_owned(),
-            );
+            let option = if text.suggests_option {
+                ", or read UTF-16 with --encoding utf-16le or utf-16be"
+            } else {
+                ""
+            };
+            return Err(format!(
+                "is binary, UTF-32, or UTF-16 without a byte order mark; save it as UTF-8 CSV, JSON Lines, xlsx or Parquet{option}"
+            ));
         }
 
         Ok(text)
@@ -67,63 +76,36 @@ impl<'a> Decoded<'a> {
     fn fill(&mut self) -> io::Result<()> {
         let mut bytes = std::mem::take(self.chunk.get_mut());
         bytes.clear();
-        self.append(&mut bytes)?;
-        if self.last.is_none() {
-            if let Some((encoding, length)) = Encoding::for_bom(&bytes) {
-                self.encoding = Some(encoding);
-                bytes.drain(..length);
-            }
-
-            self.encoding = self.encoding.or(match bytes.as_slice() {
-                [1..=255, 0, 1..=255, 0, ..] => Some(UTF_16LE),
-                [0, 1..=255, 0, 1..=255, ..] => Some(UTF_16BE),
-                _ => None,
-            });
+        let count = (&mut self.source).take(CHUNK_BYTES).read_to_end(&mut bytes);
+        let count = count.map_err(|error| io::Error::other(super::unreadable(error)))?;
+        self.source_ended = (count as u64) < CHUNK_BYTES;
+        if self.last.is_none() && Encoding::for_bom(&bytes).is_some() {
+            self.suggests_option = false;
         }
 
-        if self.encoding.is_none() && !bytes.is_ascii() {
-            // The first non-ASCII character may straddle the end of the chunk.
-            self.append(&mut bytes)?;
-            self.encoding = Some(guess(&bytes));
-            self.guessed = self
-                .encoding
-                .filter(|encoding| *encoding != UTF_8)
-                .map(Encoding::name);
-        }
+        let decoder = &mut self.decoder;
+        let capacity = decoder.max_utf8_buffer_length_without_replacement(count);
+        let mut text = String::with_capacity(capacity.unwrap_or_default());
+        let (result, _) =
+            decoder.decode_to_string_without_replacement(&bytes, &mut text, self.source_ended);
+        self.is_invalid = result != DecoderResult::InputEmpty;
 
-        if let Some(encoding) = self.encoding.filter(|encoding| *encoding != UTF_8) {
-            let decoder = self
-                .decoder
-                .get_or_insert_with(|| encoding.new_decoder_without_bom_handling());
-            let mut text = String::with_capacity(
-                decoder
-                    .max_utf8_buffer_length(bytes.len())
-                    .unwrap_or_default(),
-            );
-
-            let (_, _, invalid) = decoder.decode_to_string(&bytes, &mut text, self.source_ended);
-            if invalid {
-                return Err(io::Error::other(format!(
-                    "is not valid {}; set its encoding with --encoding",
-                    encoding.name()
-                )));
-            }
-
-            bytes = text.into_bytes();
-        }
-
-        self.normalize_line_ends(&mut bytes);
-        self.chunk = Cursor::new(bytes);
+        let mut decoded = text.into_bytes();
+        self.normalize_line_ends(&mut decoded);
+        self.chunk = Cursor::new(decoded);
         Ok(())
     }
 
-    fn append(&mut self, bytes: &mut Vec<u8>) -> io::Result<()> {
-        if !self.source_ended {
-            let count = (&mut self.source).take(CHUNK_BYTES).read_to_end(bytes);
-            let count = count.map_err(|error| io::Error::other(super::unreadable(error)))?;
-            self.source_ended = (count as u64) < CHUNK_BYTES;
-        }
-        Ok(())
+    fn invalid_text(&self) -> io::Error {
+        let encoding = self.decoder.encoding().name();
+        let option = if self.suggests_option {
+            ", or name its encoding with --encoding, such as windows-1252 or shift_jis"
+        } else {
+            ""
+        };
+        io::Error::other(format!(
+            "has bytes that are not valid {encoding}; save the file as UTF-8{option}"
+        ))
     }
 
     fn normalize_line_ends(&mut self, bytes: &mut Vec<u8>) {
@@ -139,27 +121,12 @@ impl<'a> Decoded<'a> {
                 keep
             });
         }
-        if self.source_ended && !matches!(self.last, None | Some(b'\n' | b'\r')) {
+        if self.source_ended && !self.is_invalid && !matches!(self.last, None | Some(b'\n' | b'\r'))
+        {
             self.unterminated = true;
             bytes.push(b'\n');
         }
     }
-}
-
-/// Mostly valid UTF-8 is UTF-8 with damaged rows, which are reported one by one.
-fn guess(bytes: &[u8]) -> &'static Encoding {
-    let mut valid = 0;
-    let mut invalid = 0;
-    for chunk in bytes.utf8_chunks() {
-        valid += chunk.valid().bytes().filter(|byte| *byte >= 0xc0).count();
-        invalid += usize::from(!chunk.invalid().is_empty());
-    }
-    if valid >= invalid {
-        return UTF_8;
-    }
-    let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
-    detector.feed(bytes, false);
-    detector.guess(None, Utf8Detection::Deny)
 }
 
 impl Read for Decoded<'_> {
@@ -170,7 +137,13 @@ impl Read for Decoded<'_> {
                 MAX_ROW_BYTES >> 20
             )));
         }
-        while self.chunk.position() >= self.chunk.get_ref().len() as u64 && !self.source_ended {
+        while self.chunk.position() >= self.chunk.get_ref().len() as u64 {
+            if self.is_invalid {
+                return Err(self.invalid_text());
+            }
+            if self.source_ended {
+                break;
+            }
             self.fill()?;
         }
         let count = self.chunk.read(buffer)?;

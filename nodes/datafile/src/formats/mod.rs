@@ -15,6 +15,7 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
+pub use delimited::guess_delimiter;
 use encoding::Decoded;
 pub use sink::Sink;
 use xxhash_rust::xxh3::Xxh3Default;
@@ -142,7 +143,7 @@ fn seekable(source: &mut dyn Read, file: Option<&Path>) -> io::Result<File> {
 }
 
 fn parse_text(source: &mut dyn Read, file: Option<&Path>, sink: &mut Sink) -> Result<(), String> {
-    let mut text = Decoded::new(source, sink.options.encoding.as_deref())?;
+    let mut text = Decoded::new(source, &sink.options)?;
     let sample = text.sample();
     let start: String = sample
         .chars()
@@ -162,17 +163,9 @@ fn parse_text(source: &mut dyn Read, file: Option<&Path>, sink: &mut Sink) -> Re
         .unwrap_or(if is_json { Format::Json } else { Format::Csv })
     {
         Format::Json if start == "[{" || (start.starts_with('[') && !named_json) => {
-            json::read_array(&mut text, sink)?
+            json::read_array(&mut text, sink)
         }
-        Format::Json => json::read_lines(&mut text, sink)?,
-        Format::Csv => delimited::read(&mut text, &sample, sink)?,
+        Format::Json => json::read_lines(&mut text, sink),
+        Format::Csv => delimited::read(&mut text, &sample, sink),
     }
-
-    if let Some(name) = text.guessed {
-        sink.note(format!(
-            "the file is not UTF-8 and was read as {name}; use --encoding to choose another encoding"
-        ));
-    }
-
-    Ok(())
 }

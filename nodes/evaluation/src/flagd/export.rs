@@ -139,14 +139,6 @@ impl<'e> SyncForm<'e> {
         }
     }
 
-    /// Writes segment lists as attributes that the featureops providers set. Call it after `with_segments`.
-    #[doc(hidden)]
-    #[must_use]
-    pub const fn with_list_attributes(mut self) -> Self {
-        self.segments.marks_lists = true;
-        self
-    }
-
     /// Writes rules with the operators of [`super::extension`]. Call it after `with_segments`.
     #[doc(hidden)]
     #[must_use]

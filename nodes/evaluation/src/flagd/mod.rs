@@ -38,8 +38,6 @@ pub use import::{Imported, bounded, import};
 pub use left_out::{LeftOut, What, left_out, left_out_of};
 pub use results::possible_results;
 pub use scope::{confine, flag_set};
-#[doc(hidden)]
-pub use segments::LIST_ATTRIBUTE_PREFIX;
 pub use segments::asked;
 
 /// Why a document was rejected: the path, the value and the fix.

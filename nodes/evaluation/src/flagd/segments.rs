@@ -33,14 +33,9 @@ const MAX_BYTES: usize = limits::MAX_TARGETING_BYTES / 4;
 #[derive(Debug, Default)]
 pub struct Segments<'s> {
     by_id: BTreeMap<&'s str, &'s v1::Segment>,
-    /// A list is written as an attribute that the client sets, instead of being left out.
-    pub(super) marks_lists: bool,
     /// The environment's id, if rules are written with the operators of [`super::extension`].
     pub(super) extended_in: Option<&'s str>,
 }
-
-/// Starts the name of an attribute that stands for "is on this segment's list".
-pub const LIST_ATTRIBUTE_PREFIX: &str = "$list:";
 
 impl<'s> Segments<'s> {
     /// By their names.
@@ -51,7 +46,6 @@ impl<'s> Segments<'s> {
             .filter_map(|segment| Some((id(segment)?, segment)));
         Self {
             by_id: named.collect(),
-            marks_lists: false,
             extended_in: None,
         }
     }
@@ -143,12 +137,6 @@ impl Inlining<'_, '_> {
             }
 
             clauses.push(every(conditions));
-        }
-
-        if self.segments.marks_lists && segment.unit_count > 0 {
-            // A dot would descend into an object.
-            let attribute = format!("{LIST_ATTRIBUTE_PREFIX}{}", id.replace('.', "/"));
-            clauses.push(json!({ "===": [{ "var": attribute }, true] }));
         }
 
         Some(any(clauses))

@@ -354,8 +354,8 @@ fn both_sides_are_explained_and_reported() {
         );
 
         let remembered = [alone, both]
-            .map(|attributes| slots_to_remember(flag, &Context::new(&attributes), false).count());
-        assert_eq!(remembered, [usize::from(holdout.is_some()), 1]);
+            .map(|attributes| slots_to_remember(flag, &Context::new(&attributes)).count());
+        assert_eq!(remembered, [1, 1]);
     }
 }
 

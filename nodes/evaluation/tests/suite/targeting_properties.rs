@@ -379,21 +379,53 @@ fn a_hostile_context_costs_no_more_than_the_budget() {
     attributes.fields.insert("deep".to_owned(), deep);
     let context = Context::new(&attributes);
     let environment = environment(FractionalVersion::FractionalVersion3, &Json::Null);
-    for rule in [
-        r#"{"fractional": [{"var": "deep"}, ["a"]]}"#,
-        r#"{"fractional": [{"var": "wide"}, ["a"]]}"#,
-        r#"{"cat": [{"var": "deep"}]}"#,
-        r#"{"cat": [{"var": "long"}]}"#,
-        r#"{"==": [{"var": "deep"}, {"var": "deep"}]}"#,
-        r#"{"in": [{"var": "deep"}, {"var": "deep"}]}"#,
-        r#"{"in": ["xy", {"var": "long"}]}"#,
-        r#"{"substr": [{"var": "long"}, 3, -3]}"#,
-        r#"{"merge": [{"var": "deep"}, {"var": "deep"}]}"#,
-        r#"{"map": [{"var": "deep"}, {"cat": {"var": ""}}]}"#,
-    ] {
-        std::mem::forget(apply(rule, &environment, "flag", &context, 0));
-    }
+    let refused = || Err(EvaluationError::ParseError);
+    let cases = [
+        // These exceed the limit on depth, steps or text, or have a result that is nested too deeply.
+        (r#"{"fractional": [{"var": "deep"}, ["a"]]}"#, refused()),
+        (r#"{"fractional": [{"var": "wide"}, ["a"]]}"#, refused()),
+        (r#"{"cat": [{"var": "long"}]}"#, refused()),
+        (
+            r#"{"merge": [{"var": "deep"}, {"var": "deep"}]}"#,
+            refused(),
+        ),
+        // These never look inside the nested value.
+        (
+            r#"{"cat": [{"var": "deep"}]}"#,
+            Ok(json!("[object Object]")),
+        ),
+        (
+            r#"{"==": [{"var": "deep"}, {"var": "deep"}]}"#,
+            Ok(json!(false)),
+        ),
+        (
+            r#"{"in": [{"var": "deep"}, {"var": "deep"}]}"#,
+            Ok(json!(false)),
+        ),
+        (
+            r#"{"map": [{"var": "deep"}, {"cat": {"var": ""}}]}"#,
+            Ok(json!([])),
+        ),
+        // One pass over the long text fits into the budget, and a second `substr` does not.
+        (r#"{"in": ["xy", {"var": "long"}]}"#, Ok(json!(false))),
+        (
+            r#"{"substr": [{"var": "long"}, 3, -3]}"#,
+            Ok(json!("x".repeat((1 << 20) - 6))),
+        ),
+        (
+            r#"{"substr": [{"substr": [{"var": "long"}, 3]}, 3]}"#,
+            refused(),
+        ),
+    ];
+    let wrong: Vec<&str> = cases
+        .into_iter()
+        .filter_map(|(rule, expected)| {
+            let found = apply(rule, &environment, "flag", &context, 0);
+            (found.map(|value| json_of(&value)) != expected).then_some(rule)
+        })
+        .collect();
 
     // Dropping recurses in prost, and overflows the stack of an unoptimized build.
     std::mem::forget(attributes);
+    assert_eq!(wrong, [""; 0]);
 }

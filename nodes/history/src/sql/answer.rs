@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use featureops_decision::internal::estimator::Accumulator;
+use featureops_decision::estimator::Accumulator;
 use featureops_proto::v1::{QueryRow, SumsCell};
 use serde::Deserialize;
 

@@ -28,7 +28,6 @@ use crate::selection::{ALL, NONE};
 pub struct Location {
     pub root: String,
     pub has_links: bool,
-    #[doc(hidden)]
     pub loads: Replaced,
 }
 

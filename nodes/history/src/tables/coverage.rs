@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use featureops_decision::internal::result::gap_text;
+use featureops_decision::result::coverage::gap_text;
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::internal::units::{HOUR_MS, MINUTE_MS};
 use featureops_proto::log::HistoryPart;
@@ -54,7 +54,6 @@ fn has_visitors(layouts: &[TablePeriod]) -> bool {
 }
 
 /// Finds the files whose replaced rows may link ids. Such a link holds however long before an experiment it was made.
-#[doc(hidden)]
 pub struct OlderLinks(Vec<Vec<ReplacedPeriod>>);
 
 impl OlderLinks {
@@ -78,7 +77,6 @@ impl OlderLinks {
 }
 
 /// The events that a plan reads by name.
-#[doc(hidden)]
 pub fn events_read(plan: &Plan) -> impl Iterator<Item = &str> {
     let measures = plan.metrics.iter().flat_map(|metric| &metric.measures);
     measures

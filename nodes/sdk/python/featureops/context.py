@@ -124,12 +124,6 @@ def event_fields(context: EvaluationContext | None, properties: Mapping[str, obj
     return flatten(context, {name: value for name, value in properties.items() if name != "targetingKey"})
 
 
-def with_text_keys(context: EvaluationContext | None, fields: Mapping[str, Any]) -> EvaluationContext:
-    """The context with the ids of its flattened `fields`. Other attributes keep their types."""
-    ids = {name: fields[name] for name in IDS if name in fields}
-    return EvaluationContext(ids.pop("targetingKey", None), {**(context.attributes if context else {}), **ids})
-
-
 def reportable(fields: dict[str, Any]) -> str:
     """The attributes as JSON, without those for which a node would reject the event. The user's ids go first."""
     whole = _encode_unsorted(fields)

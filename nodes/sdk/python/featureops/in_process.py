@@ -58,14 +58,14 @@ class InProcess:
 
     def after_fork(self) -> None:
         if self._stop:
-            self.restart()
+            self._restart()
 
     def after_patch(self) -> None:
         if self._stop:
             self._stop.set()
-            self.restart()
+            self._restart()
 
-    def restart(self) -> None:
+    def _restart(self) -> None:
         self._stop, self._catch_up_until = None, time.monotonic() + min(CATCH_UP_SECONDS, self._timeout)
         self.start()
 

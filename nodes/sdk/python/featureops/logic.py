@@ -22,7 +22,7 @@ Rule = Callable[[Any], Any]
 MAX_SUM = 2**31 - 1
 # A node limits the steps of an evaluation. Below this size, no loop comes near that.
 MAX_ITEMS = 1_000
-# Nodes up to 0.1.3 write "is on this segment's list" as an attribute with this prefix.
+# Rules that a provider up to 0.1.3 saved have "is on this segment's list" as an attribute with this prefix.
 LIST_PREFIX = "$list:"
 # The test that a node writes before a split.
 HAS_USER = {"and": [{"starts_with": [{"var": "targetingKey"}, ""]}, {"!==": [{"var": "targetingKey"}, ""]}]}

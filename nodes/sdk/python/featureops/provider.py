@@ -8,15 +8,13 @@ import time
 import weakref
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from contextvars import copy_context
-from dataclasses import replace
 from functools import partial
 from typing import Any, TypeVar
 
 from openfeature.evaluation_context import EvaluationContext
 from openfeature.event import ProviderEvent, ProviderEventDetails
-from openfeature.exception import ErrorCode, ProviderNotReadyError
+from openfeature.exception import ProviderNotReadyError
 from openfeature.flag_evaluation import FlagResolutionDetails, FlagValueType
 from openfeature.hook import Hook
 from openfeature.provider import AbstractProvider, FeatureProvider, Metadata
@@ -24,7 +22,7 @@ from openfeature.track import TrackingEventDetails
 
 from .all_flags import all_answers
 from .answers import Kind, Read, untyped_details
-from .context import event_fields, flatten, text, with_text_keys
+from .context import event_fields, flatten, text
 from .failures import Unavailable
 from .identity import HEADER, identity
 from .in_process import InProcess
@@ -50,11 +48,6 @@ Object = Sequence[FlagValueType] | Mapping[str, FlagValueType]
 _providers: "weakref.WeakSet[FeatureOpsProvider]" = weakref.WeakSet()
 
 
-def _before_fork() -> None:
-    for provider in list(_providers):
-        provider._before_fork()
-
-
 def _after_fork() -> None:
     for provider in list(_providers):
         provider._adopt()
@@ -67,12 +60,7 @@ def _at_worker_exit() -> None:
 
 _worker_exit = WorkerExit(_at_worker_exit)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(before=_before_fork, after_in_child=_after_fork)
-
-
-def _has_grpc(local: Any) -> bool:
-    is_flagd = local.get_metadata().name == "FlagdProvider" and hasattr(local, "config")
-    return is_flagd and not local.config.offline_flag_source_path
+    os.register_at_fork(after_in_child=_after_fork)
 
 
 def _in_asyncio() -> bool:
@@ -87,7 +75,7 @@ class FeatureOpsProvider(AbstractProvider):
     """Evaluates flags on featureops nodes and sends `client.track` calls to them.
 
     `url` is one address, or several in a list or separated by commas. They are tried in turn.
-    `in_process` evaluates here, on rules that follow the nodes. `local` takes another provider that does so.
+    `in_process` evaluates here, on rules that follow the nodes.
     `timeout` limits an evaluation, the first load of the rules and the flush at exit, in seconds.
     `cache_bytes` limits the last known values, which are served while no node answers.
     `rules_file` keeps the latest rules, for a start while no node answers.
@@ -103,7 +91,6 @@ class FeatureOpsProvider(AbstractProvider):
         token: str | None = None,
         environment: str | None = None,
         in_process: bool = False,
-        local: FeatureProvider | None = None,
         timeout: float = 5,
         max_queue: int = 10_000,
         cache_bytes: int = 16 << 20,
@@ -111,12 +98,8 @@ class FeatureOpsProvider(AbstractProvider):
         app_name: str | None = None,
     ) -> None:
         super().__init__()
-        if in_process and local:
-            raise ValueError("pass either in_process or local, not both")
-        if rules_file and local:
-            raise ValueError("pass either rules_file or local, not both")
         urls = parse_urls(url)
-        headers = {HEADER: identity(app_name, is_in_process=in_process or local is not None)}
+        headers = {HEADER: identity(app_name, is_in_process=in_process)}
         if token:
             headers["authorization"] = f"Bearer {token.strip()}"
         if environment:
@@ -125,18 +108,15 @@ class FeatureOpsProvider(AbstractProvider):
         self._status = Status(self.emit)
         self._reporter = Reporter(Nodes(urls, headers), environment or "", max_queue, timeout)
         self._usage = Usage(self._reporter)
-        self._urls, self._headers = urls, headers
-        self._local = local
-        self._local_has_grpc = local is not None and _has_grpc(local)
         file = RulesFile(rules_file, environment or "", (token or "").strip()) if rules_file else None
-        self._sync = None if local else self._new_sync(file)
-        self._in_process: InProcess | None = None
-        refresh = self._sync.refresh if self._sync and not in_process else None
+        self._sync = Sync(Nodes(urls, headers), file, self._status.flags_changed)
+        refresh = None if in_process else self._sync.refresh
         self._remote = Remote(
             Nodes(urls, headers), self._status, self._reporter, timeout, cache_bytes, self._held, refresh
         )
-        if in_process and self._sync:
-            self._follow(self._sync)
+        self._in_process = (
+            InProcess(self._sync, self._status, timeout, self._remote.stream_hung) if in_process else None
+        )
         self._start: Start | None = None
         self._pool = ThreadPoolExecutor(CONNECTIONS, "featureops")
         self._lock = threading.Lock()
@@ -208,13 +188,13 @@ class FeatureOpsProvider(AbstractProvider):
         if start := self._start:
             start.wait(2 * CHECK_SECONDS)
             self._start = None
-        return self._local.get_provider_hooks() if self._local else []
+        return []
 
     def attach(self, on_emit: Callable[[FeatureProvider, ProviderEvent, ProviderEventDetails], None]) -> None:
         super().attach(on_emit)
         self._adopt()
         self._is_initializing = True
-        self._start = None if self._in_process or self._local else Start()
+        self._start = None if self._in_process else Start()
 
     def initialize(self, evaluation_context: EvaluationContext) -> None:
         self._adopt()
@@ -222,9 +202,6 @@ class FeatureOpsProvider(AbstractProvider):
         event = READY
         try:
             self._open()
-            if self._local and not self._in_process:
-                self._local.attach(self._forward)
-                self._local.initialize(evaluation_context)
             event = ERROR
             if self._in_process:
                 self._in_process.wait()
@@ -248,10 +225,7 @@ class FeatureOpsProvider(AbstractProvider):
             atexit.unregister(self._exit)
             if self._in_process:
                 self._in_process.stop()
-            elif not self._replace_grpc() and self._local:
-                self._local.shutdown()
-        if self._sync:
-            self._sync.stop()
+        self._sync.stop()
         self._remote.stop()
         self._reporter.close(self._timeout)
 
@@ -263,41 +237,16 @@ class FeatureOpsProvider(AbstractProvider):
         except Unavailable as error:
             if error.refusal == 403 and self._reporter.may_track(timeout):
                 return
-            if error.refusal or not self._local:
-                self._remote.failed(error)
+            self._remote.failed(error)
             if error.refusal:
                 raise ProviderNotReadyError(f"the server refuses this provider ({error}); retrying") from None
         else:
-            if not self._local:
-                self._remote.answered(stamp)
-            if self._sync and self._sync.file:
+            self._remote.answered(stamp)
+            if self._sync.file:
                 self._sync.refresh(stamp.url)
 
-    def _forward(self, _local: FeatureProvider, event: ProviderEvent, details: ProviderEventDetails) -> None:
-        lacks_code = event == ERROR and not details.error_code
-        self.emit(event, replace(details, error_code=ErrorCode.GENERAL) if lacks_code else details)
-
     def _held(self) -> Snapshot | None:
-        return self._sync.snapshot if self._sync else None
-
-    def _new_sync(self, file: RulesFile | None = None, selector: str | None = None) -> Sync:
-        headers = self._headers | ({"flagd-selector": selector} if selector else {})
-        return Sync(Nodes(self._urls, headers), file, self._status.flags_changed)
-
-    def _follow(self, sync: Sync) -> None:
-        self._sync, self._in_process = sync, InProcess(sync, self._status, self._timeout, self._remote.stream_hung)
-
-    def _replace_grpc(self, *, is_inherited: bool = False) -> bool:
-        """flagd's channel cannot be reopened, and crashes forked children. Its rules serve until ours are loaded."""
-        local: Any = self._local
-        if not self._local_has_grpc:
-            return False
-        self._local_has_grpc = False
-        local.detach()
-        if not is_inherited:
-            local.shutdown()
-        self._follow(self._new_sync(selector=local.config.selector))
-        return True
+        return self._sync.snapshot
 
     def _open(self) -> None:
         """Any use opens the provider, because OpenFeature may shut it down in a thread after it was set again."""
@@ -331,8 +280,7 @@ class FeatureOpsProvider(AbstractProvider):
             try:
                 self._lock, self._pool = threading.Lock(), ThreadPoolExecutor(CONNECTIONS, "featureops")
                 self._start = None
-                if self._sync:
-                    self._sync.reset()
+                self._sync.reset()
                 if runtime.pid == self._runtime.pid:
                     self._after_patch()
                 else:
@@ -348,17 +296,6 @@ class FeatureOpsProvider(AbstractProvider):
         if self._in_process:
             self._in_process.after_patch()
 
-    def _before_fork(self) -> None:
-        self._adopt()
-        with self._lock:
-            if not (self._replace_grpc() and self._in_process and self._is_open):
-                return
-            # flagd's last event may have been an error.
-            self._status.assume_unknown()
-            self._in_process.start()
-        with suppress(ProviderNotReadyError):
-            self._in_process.wait()
-
     def _after_fork(self) -> None:
         renew_lock()
         self._reporter.reset()
@@ -368,9 +305,6 @@ class FeatureOpsProvider(AbstractProvider):
             self._status.assume_unknown()
         if self._in_process:
             self._in_process.after_fork()
-        elif self._replace_grpc(is_inherited=True) and self._in_process and self._is_open:
-            self._status.assume_unknown()
-            self._in_process.restart()
         if self._is_initializing:
             self._open()
             if not self._in_process:
@@ -380,12 +314,12 @@ class FeatureOpsProvider(AbstractProvider):
         self, kind: Kind, flag: str, default: T, context: EvaluationContext | None, queued_at: float | None = None
     ) -> FlagResolutionDetails[T]:
         read = Read(kind, text(flag), default, flatten(context))
-        if details := self._resolve_here(read, context):
+        if details := self._resolve_here(read):
             return details
         deadline = (queued_at or time.monotonic()) + self._timeout
         return self._remote.resolve(read, deadline)
 
-    def _resolve_here(self, read: Read, context: EvaluationContext | None) -> FlagResolutionDetails[Any] | None:
+    def _resolve_here(self, read: Read) -> FlagResolutionDetails[Any] | None:
         """None if it takes a node."""
         self._open()
         self._status.release()
@@ -404,10 +338,6 @@ class FeatureOpsProvider(AbstractProvider):
             if answer:
                 return self._usage.from_rules(read, answer, held.rules, held.version)
             return self._remote.reuse(read, held)
-        if self._local:
-            resolve = getattr(self._local, f"resolve_{read.kind}_details")
-            call = partial(resolve, read.flag, read.default, with_text_keys(context, read.fields))
-            return self._usage.from_provider(read, call)
         if in_process:
             self._reporter.counted(read.flag, None, read.fields)
             raise ProviderNotReadyError(f"the flags are not loaded yet ({in_process.problem})")
@@ -422,7 +352,7 @@ class FeatureOpsProvider(AbstractProvider):
             return self._resolve(kind, flag, default, context)
         if self._in_process:
             read = Read(kind, text(flag), default, flatten(context))
-            if details := self._resolve_here(read, context):
+            if details := self._resolve_here(read):
                 return details
         call = partial(self._resolve, kind, flag, default, context, time.monotonic())
         return await asyncio.get_running_loop().run_in_executor(self._pool, copy_context().run, call)

@@ -25,7 +25,7 @@ Difference = Mapping[str, Any]
 
 
 def _is_beyond_flagd(limits: Mapping[str, Any], fields: dict[str, Any]) -> bool:
-    """Whether flagd's operators would misjudge this context. Nodes up to 0.1.3 send no others."""
+    """Whether flagd's operators would misjudge this context. Rules that a provider up to 0.1.3 saved have no others."""
     if limits.get("assigns") and "anonymousId" in fields:
         return True
     paths = [*limits.get("ids", ()), *(["targetingKey"] if limits.get("assigns") else [])]

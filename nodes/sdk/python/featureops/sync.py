@@ -133,9 +133,7 @@ class Sync:
             with self.nodes.send(url + PATH, REQUEST, SILENCE_SECONDS, headers) as response:
                 messages = _messages(response)
                 for message in messages:
-                    status = json.loads(message["flagConfiguration"]).get("status")
-                    if status is None:
-                        raise Unavailable("this server is older than the provider; upgrade it")
+                    status = json.loads(message["flagConfiguration"])["status"]
                     stamp = Stamp(url, int(status["position"]), bool(status["current"]), time.monotonic())
                     heard = stamp.seen
                     held, difference = self._next(held, stamp, status, messages, with_sets)
@@ -189,7 +187,7 @@ class Sync:
         """
         as_of = stamp.seen - status["ageMs"] / 1_000
         is_newer = not held or stamp.may_replace(held.stamp)
-        version = status.get("answers", status["rules"])
+        version = status["answers"]
         sets = held.sets if held else UserSets()
         if with_sets and status.get("sets") is None:
             # This server sends none, so those that are held would grow old.

@@ -1,6 +1,6 @@
 """Reports the reads that no node saw: with their context if an experiment may have chosen them, else as counts."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from openfeature.exception import ErrorCode, OpenFeatureError
@@ -14,10 +14,6 @@ if TYPE_CHECKING:
     from .rules import Rules
 
 Details = FlagResolutionDetails[Any]
-
-
-def _code_of(error: Exception) -> ErrorCode:
-    return error.error_code if isinstance(error, OpenFeatureError) else ErrorCode.GENERAL
 
 
 class Usage:
@@ -45,27 +41,10 @@ class Usage:
             self._reporter.counted(read.flag, details.variant, read.fields)
         return details
 
-    def from_provider(self, read: Read, resolve: Callable[[], Details]) -> Details:
-        """Another provider does not say which flags have experiments, so only a node can tell."""
-        try:
-            details = resolve()
-        except Exception as error:
-            self._failed(read, _code_of(error))
-            raise
-        if details.error_code:
-            self._failed(read, details.error_code)
-        elif details.reason in ("STATIC", "DISABLED"):
-            self._reporter.counted(read.flag, details.variant, read.fields)
-        else:
-            self._reporter.exposed(read.flag, details.variant, read.fields)
-        return details
-
     def _details(self, read: Read, answer: Mapping[str, Any]) -> Details:
         try:
             return read.details(answer)
         except Exception as error:
-            self._failed(read, _code_of(error))
+            wrong_type = isinstance(error, OpenFeatureError) and error.error_code == ErrorCode.TYPE_MISMATCH
+            self._reporter.counted(read.flag, None, read.fields, wrong_type=wrong_type)
             raise
-
-    def _failed(self, read: Read, code: ErrorCode) -> None:
-        self._reporter.counted(read.flag, None, read.fields, wrong_type=code == ErrorCode.TYPE_MISMATCH)

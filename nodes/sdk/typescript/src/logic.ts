@@ -35,7 +35,7 @@ export interface Operators {
   choice(operator: string, operand: unknown, setting: Setting): Chooser;
 }
 
-/** Nodes up to 0.1.3 write "is on this segment's list" as an attribute with this prefix. */
+/** Rules that a provider up to 0.1.3 saved have "is on this segment's list" as an attribute with this prefix. */
 const LIST_PREFIX = "$list:";
 const TARGETING_KEY = ["targetingKey"];
 const MAX_SUM = 2 ** 31 - 1;

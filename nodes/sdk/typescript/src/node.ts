@@ -4,14 +4,13 @@ import {
   type FlagValue,
   type FlagValueType,
   type Hook,
-  type Logger,
   OpenFeatureEventEmitter,
   type Provider,
   ProviderEvents,
   type ResolutionDetails,
   type TrackingEventDetails,
 } from "@openfeature/server-sdk";
-import { copyOf, type Fields, flatten, sorted, withTextKeys } from "./context.js";
+import { copyOf, type Fields, flatten, sorted } from "./context.js";
 import { host } from "./host.js";
 import { userAgent } from "./identity.js";
 import { LastKnown } from "./last-known.js";
@@ -31,22 +30,13 @@ export { FeatureOpsFileProvider, type TrackedEvent } from "./file-provider.js";
 export interface NodeOptions extends Options {
   /** Evaluate here, on rules that follow the nodes. Evaluations are reported as usage and exposures. */
   inProcess?: boolean;
-  /** Another provider that evaluates in process. */
-  local?: Provider;
   /** Limits the last known values, which are served while no node answers. Default: 16 MiB. */
   cacheBytes?: number;
   /** Where to save the rules, to start from while no node answers. A file from `featureops flag export` is only read. */
   rulesFile?: string;
 }
 
-type Resolver<T> = (flag: string, fallback: T, context: EvaluationContext, logger: Logger) => Promise<ResolutionDetails<T>>;
-
-const METHODS = {
-  boolean: "resolveBooleanEvaluation",
-  string: "resolveStringEvaluation",
-  number: "resolveNumberEvaluation",
-  object: "resolveObjectEvaluation",
-} as const;
+const FLAG_TYPES = new Set(["boolean", "string", "number", "object"]);
 
 /** A loop of evaluations in process would otherwise starve the event loop, and with it the rules and the events. */
 const YIELD_EVERY = 1_000;
@@ -54,27 +44,23 @@ const YIELD_EVERY = 1_000;
 export class FeatureOpsProvider implements Provider {
   readonly runsOn = "server";
   readonly metadata = { name: "featureops" };
-  readonly hooks: Hook[];
-  readonly events: NonNullable<Provider["events"]>;
+  readonly hooks: Hook[] = [];
+  readonly events: NonNullable<Provider["events"]> = new OpenFeatureEventEmitter();
   private readonly log: Log;
   private readonly health: Status;
   private readonly reporter: Reporter;
   private readonly remote: Remote;
   private readonly sync: Sync;
   private readonly isInProcess: boolean;
-  private local?: Provider;
   private isOpen = false;
   private flushedAtExit = 0;
   private evaluations = 0;
 
   constructor(options: NodeOptions) {
-    if (options.inProcess && options.local) throw new Error("pass either inProcess or local, not both");
-    this.local = options.local;
-    this.hooks = [...(options.local?.hooks ?? [])];
-    this.events = options.local?.events ?? new OpenFeatureEventEmitter();
+    if ("local" in options) throw new TypeError("unknown option 'local'; to evaluate in this process, pass inProcess");
     this.log = new Log(options);
     this.health = new Status((state, event) => this.events.emit(ProviderEvents[state], event), this.log);
-    const mode = options.inProcess || options.local ? "in-process" : "remote";
+    const mode = options.inProcess ? "in-process" : "remote";
     const agent = userAgent("node", mode, options.appName ?? globalThis.process?.env?.OTEL_SERVICE_NAME);
     // Each job stays with its own node, because a node without a quorum still evaluates but takes no events.
     this.reporter = new Reporter(options, new Nodes(options, agent), this.log, 128_000);
@@ -130,9 +116,9 @@ export class FeatureOpsProvider implements Provider {
   }
 
   /** Rejects if a node refuses the token or the environment, and in process if there are no rules in time. */
-  initialize(context?: EvaluationContext): Promise<void> {
-    const started = this.health.during(this.start(context));
-    if (!this.isInProcess && !this.local) this.holdEvaluations(started);
+  initialize(_context?: EvaluationContext): Promise<void> {
+    const started = this.health.during(this.start());
+    if (!this.isInProcess) this.holdEvaluations(started);
     return started;
   }
 
@@ -140,24 +126,17 @@ export class FeatureOpsProvider implements Provider {
     this.isOpen = false;
     host?.off("beforeExit", this.beforeExit).off("exit", this.exit);
     this.remote.stop();
-    const local = this.local;
-    // flagd's gRPC client cannot be opened again, so later evaluations go to a node.
-    if (local?.metadata.name === "flagd") this.local = undefined;
-    await Promise.all([this.sync.stop(), this.reporter.close(), local?.onClose?.()]);
+    await Promise.all([this.sync.stop(), this.reporter.close()]);
   }
 
-  resolveBooleanEvaluation: Provider["resolveBooleanEvaluation"] = (flag, fallback, context, logger) =>
-    this.resolve("boolean", flag, fallback, context, logger);
-  resolveStringEvaluation: Provider["resolveStringEvaluation"] = (flag, fallback, context, logger) =>
-    this.resolve("string", flag, fallback, context, logger);
-  resolveNumberEvaluation: Provider["resolveNumberEvaluation"] = (flag, fallback, context, logger) =>
-    this.resolve("number", flag, fallback, context, logger);
-  resolveObjectEvaluation: Provider["resolveObjectEvaluation"] = (flag, fallback, context, logger) =>
-    this.resolve("object", flag, fallback, context, logger);
+  resolveBooleanEvaluation: Provider["resolveBooleanEvaluation"] = (flag, fallback, context) => this.resolve("boolean", flag, fallback, context);
+  resolveStringEvaluation: Provider["resolveStringEvaluation"] = (flag, fallback, context) => this.resolve("string", flag, fallback, context);
+  resolveNumberEvaluation: Provider["resolveNumberEvaluation"] = (flag, fallback, context) => this.resolve("number", flag, fallback, context);
+  resolveObjectEvaluation: Provider["resolveObjectEvaluation"] = (flag, fallback, context) => this.resolve("object", flag, fallback, context);
 
-  private async start(context?: EvaluationContext): Promise<void> {
+  private async start(): Promise<void> {
     this.open();
-    await Promise.all([this.remote.start(this.local !== undefined), this.isInProcess && this.sync.wait(), this.local?.initialize?.(context)]);
+    await Promise.all([this.remote.start(), this.isInProcess && this.sync.wait()]);
   }
 
   /** After a `setProvider` that nobody waits for, OpenFeature would serve code defaults until the token is checked. */
@@ -172,16 +151,10 @@ export class FeatureOpsProvider implements Provider {
     flag: string,
     fallback: T,
     context: EvaluationContext = {},
-    logger: Logger,
   ): Promise<ResolutionDetails<T>> {
     this.open();
-    const { local } = this;
     const fields = copyOf(context, this.log);
-    if ((this.isInProcess || local) && ++this.evaluations % YIELD_EVERY === 0) await delay(0);
-    if (local) {
-      const resolveLocally = local[METHODS[type]] as unknown as Resolver<T>;
-      return this.byOtherProvider(flag, fields, () => resolveLocally.call(local, flag, fallback, withTextKeys(context), logger));
-    }
+    if (this.isInProcess && ++this.evaluations % YIELD_EVERY === 0) await delay(0);
 
     const answer = this.isInProcess ? (this.exactAnswer(flag, fields) ?? this.sync.notReady(flag)) : undefined;
     if (!answer) return this.byNode(type, flag, fallback, sorted(fields));
@@ -203,25 +176,9 @@ export class FeatureOpsProvider implements Provider {
   private async byNode<T>(type: FlagValueType, flag: string, fallback: T, fields: Fields): Promise<ResolutionDetails<T>> {
     if (this.remote.isHealthy && fields.anonymousId !== undefined) await this.reporter.publish(String(fields.anonymousId));
     // The default's type decides what the caller takes: `getObjectValue` accepts any JSON value as its default.
-    const resolved = await this.remote.resolve(flag, fallback, typeof fallback in METHODS ? typeof fallback : type, fields);
+    const resolved = await this.remote.resolve(flag, fallback, FLAG_TYPES.has(typeof fallback) ? typeof fallback : type, fields);
     this.keepRulesForOutages();
     return resolved;
-  }
-
-  private async byOtherProvider<T>(flag: string, fields: Fields, resolve: () => Promise<ResolutionDetails<T>>): Promise<ResolutionDetails<T>> {
-    let resolved: ResolutionDetails<T> | undefined;
-    let errorCode: string | undefined;
-    try {
-      resolved = await resolve();
-      errorCode = resolved.errorCode;
-      return resolved;
-    } catch (error) {
-      errorCode = (error as { code?: string } | undefined)?.code ?? "GENERAL";
-      throw error;
-    } finally {
-      // Another provider does not say whether an experiment chose the value.
-      await this.reporter.evaluatedPatiently(flag, errorCode ? undefined : resolved?.variant, fields, { errorCode, needsContext: true });
-    }
   }
 
   /** An edge runtime is too short-lived for rules to be of use. */

@@ -74,8 +74,6 @@ function absoluteUrl(url: string): string {
 }
 
 async function readCheck(response: Response): Promise<void> {
-  // A node from before this endpoint lists those that it has.
-  if (response.status === 404 && (await response.clone().text()).includes("/ofrep/v1 ")) return;
   type Check = { errorCode?: string; errorDetails: string };
   const isCheck = ({ environment, errorCode }: Record<string, unknown>): boolean => typeof environment === "string" || errorCode === "UNKNOWN_ENVIRONMENT";
   const { errorCode, errorDetails } = await nodesAnswer<Check>(response, isCheck);

@@ -78,15 +78,15 @@ export class Remote {
     return !this.outage && !this.isBehind;
   }
 
-  /** Rejects if a node refuses the token or the environment. With `onlyTracks`, the token need not evaluate. */
-  async start(onlyTracks: boolean): Promise<void> {
+  /** Rejects if a node refuses the token or the environment. */
+  async start(): Promise<void> {
     const { signal } = (this.starting = new AbortController());
     try {
       const reply = await this.nodes.check(this.timeoutMs * Math.min(this.nodes.urls.length * BRIEFLY, 1), signal);
-      if (!onlyTracks && !signal.aborted) this.answered(reply);
+      if (!signal.aborted) this.answered(reply);
     } catch (caught) {
       const error = caught as Unavailable;
-      if (signal.aborted || (onlyTracks && (!error.rejected || error.faults.includes(403)))) return;
+      if (signal.aborted) return;
       this.failed(error);
       if (error.rejected) throw error;
       // The nodes had only part of the timeout, so evaluations still try them.

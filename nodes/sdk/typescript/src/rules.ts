@@ -69,7 +69,7 @@ const MAX_UNKNOWN_LISTS = 4;
 const EXPORTED: Limits = { native: false };
 const NOTHING_ASSUMED = {};
 
-/** Whether flagd's operators would misjudge this context. Nodes up to 0.1.3 send no others. */
+/** Whether flagd's operators would misjudge this context. Rules that a provider up to 0.1.3 saved have no others. */
 function isBeyondFlagd({ assigns, ids = [] }: Limits, fields: Fields): boolean {
   if (assigns && "anonymousId" in fields) return true;
   const values = [...ids, ...(assigns ? ["targetingKey"] : [])].map((path) => lookUp(fields, path.split(".")));

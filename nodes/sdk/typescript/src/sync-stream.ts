@@ -10,9 +10,9 @@ export interface NodeStatus {
   /** The age of the node's state. */
   ageMs: number;
   /** The digest of its rules. */
-  rules?: string;
+  rules: string;
   /** Also changes with a list. */
-  answers?: string;
+  answers: string;
   /** The digest of its user sets, if it sends any. */
   sets?: string | null;
 }

@@ -25,8 +25,6 @@ const LONGEST_PAUSE_MS = 1_000;
  * then does without updates of them for long enough to average this many hashes a millisecond.
  */
 const HASHES_PER_MS = 2;
-/** A node of an earlier version sends rules without a status. */
-const UNSTATED: NodeStatus = { position: 0, current: true, ageMs: 0 };
 
 /** The context with the attributes that nodes add to every evaluation. Most add none. */
 function completed(fields: Fields, { context }: Held): Fields {
@@ -207,13 +205,14 @@ export class Sync {
 
     const receive: Call<boolean>["read"] = async (response, url, extend) => {
       let latest: Received = { sets: new UserSets(), ...known };
-      let status = UNSTATED;
+      let status: NodeStatus | undefined;
       let heardAt = Date.now();
       for await (const message of messages(response, extend)) {
         if ("status" in message) {
           status = message.status;
           heardAt = Date.now();
         }
+        if (!status) throw new Error("the sync stream began without a status");
         const server = { url, position: status.position, isCurrent: status.current };
         if (signal.aborted || !this.timeline.allows(server)) break;
         latest = this.withMessage(latest, message, status, wantsSets);
@@ -222,8 +221,7 @@ export class Sync {
         const { rules, sets, context = {}, digest, difference } = latest;
         if (!rules || !sets || digest !== status.rules || sets.digest !== (status.sets ?? sets.digest)) continue;
         this.timeline.advance(server);
-        const version = status.answers ?? digest;
-        this.hold({ rules, sets, context, digest, version, position: status.position, at: heardAt - status.ageMs }, difference);
+        this.hold({ rules, sets, context, digest, version: status.answers, position: status.position, at: heardAt - status.ageMs }, difference);
         latest.difference = undefined;
         if (!follows || !status.current) return status.current;
         // The node may have caught up only after it wrote the headers of the last load.

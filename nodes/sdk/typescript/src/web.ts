@@ -15,7 +15,7 @@ import { Bulk, type WebOptions } from "./bulk.js";
 import { type Fields, flatten, RECEIPT, withTextKeys } from "./context.js";
 import { userAgent } from "./identity.js";
 import { Nodes } from "./nodes.js";
-import { type Answer, type Bootstrap, details, failure, STORE_STATUS } from "./ofrep.js";
+import { type Answer, type Bootstrap, details, failure } from "./ofrep.js";
 import { Log } from "./options.js";
 import { Outbox } from "./outbox.js";
 import { renderingClient } from "./rendering.js";
@@ -43,8 +43,7 @@ export class FeatureOpsProvider implements Provider {
   readonly hooks: Hook[] = [
     {
       finally: ({ flagKey }, { errorCode, variant, flagMetadata }) => {
-        // Nodes up to 0.1.4 give a receipt although a rule that they could not check may exclude the user.
-        const mayExpose = this.bulk.isCurrent && flagMetadata[STORE_STATUS] !== "UNAVAILABLE";
+        const mayExpose = this.bulk.isCurrent;
         const receipt = mayExpose ? flagMetadata[RECEIPT] : undefined;
         // A relay that cannot reach a node marks an experiment's answer in place of a receipt.
         const exposes = Boolean(receipt) || (mayExpose && flagMetadata.featureopsExperiment === true);

@@ -26,7 +26,8 @@ use super::describe::{self, Setup};
 use super::kept::{self, Shortened};
 use super::reports::{self, MAX_ITEMS, counted, list};
 use super::search::{self, author, in_period, versions};
-use super::{Caller, answer, causes, experiments, scope};
+use super::{Caller, answer, causes, scope};
+use crate::ask::outcomes;
 use crate::services::administration::Administration;
 
 const DIGEST_SECONDS: i64 = 7 * 86_400;
@@ -121,7 +122,7 @@ fn is_record_of(
         return record.position == version.position;
     }
 
-    // Versions from before feature level 10 have no position.
+    // A stored version may have no position.
     let is_alone = all
         .iter()
         .filter(|other| other.time == version.time)
@@ -773,7 +774,7 @@ pub async fn digest(
         Box::pin(reports::incidents(caller, &with_value("open"), hints)).await,
         Box::pin(reports::approvals(caller, &with_value(""))).await,
         Box::pin(standings(caller)).await,
-        Box::pin(experiments::listing(caller, &with_value("running"))).await,
+        Box::pin(outcomes::listing(caller, &with_value("running"))).await,
         Ok(schedules(caller, &Step::default())),
         Box::pin(reports::automatic_decisions(caller, &recent)).await,
     ];

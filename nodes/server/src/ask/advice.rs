@@ -6,7 +6,7 @@ use featureops_language::Intent;
 use featureops_language::request::{Step, Verb};
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::{self, AskResponse};
-use featureops_text::format::shell_word;
+use featureops_text::format::{Decimals::UpTo, percent, shell_word};
 use featureops_text::internal::cut::Cut;
 use featureops_text::internal::proposal;
 use tonic::Status;
@@ -94,7 +94,7 @@ pub async fn measured_sample_size(caller: &Caller, step: &Step) -> Option<Vec<St
     let mut lines = vec![format!(
         "{} users in all, to detect a relative change of {} in {metric}, from its measured baseline of {}.",
         featureops_text::format::count_text(idea.sample_size?.ceil() as u64),
-        featureops_text::words::percent(idea.minimum_effect?.abs()),
+        percent(idea.minimum_effect?.abs(), UpTo(2)),
         featureops_text::format::digits(idea.baseline?, 3),
     )];
     lines.extend(idea.duration.map(|duration| {

@@ -2,7 +2,8 @@
 
 use featureops_automation::guard::recent_causes::deploys::{self, Deploy};
 use featureops_automation::guard::recent_causes::{self, RecentCauses};
-use featureops_guard::{suggest, wording};
+use featureops_guard::report::plain_readings as wording;
+use featureops_guard::suggest;
 use featureops_language::request::Step;
 use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::timestamp;

@@ -309,7 +309,7 @@ pub async fn consult(
     while replies.len() < MAX_CALLS && conversation.rejections.len() < MAX_REJECTIONS {
         let (examples, prompt) =
             prompt::write(turn, history, &conversation.found, &conversation.rejections);
-        let call = host.llm.chat_after(examples, prompt);
+        let call = host.llm.chat(examples, prompt);
 
         let reply = match replies.is_empty() {
             true => call.await,

@@ -198,7 +198,7 @@ pub fn guardrail_text(rule: &GuardRule) -> String {
         return format!(
             "{} is beyond its limit, {}",
             rule.metric,
-            featureops_guard::text::limit(rule)
+            featureops_guard::report::names::limit(rule)
         );
     }
 

@@ -8,7 +8,7 @@ use featureops_api::rpc::insights_server::Insights as _;
 use featureops_api::rpc::overview_service_server::OverviewService as _;
 use featureops_language::request::Step;
 use featureops_proto::v1::{self, Experiment};
-use featureops_text::format::{count_text, digits};
+use featureops_text::format::{Decimals::UpTo, count_text, digits, percent};
 use featureops_text::internal::cut::Cut;
 use featureops_text::internal::hints::note as hinted_note;
 use featureops_text::internal::outcome::{all_users, deciding_phase, deciding_phase_text};
@@ -18,7 +18,6 @@ use featureops_text::words;
 use tokio_stream::StreamExt as _;
 use tonic::{Code, Status};
 
-pub use super::outcomes::listing;
 use super::reports::{self, list, word};
 use super::{Caller, activity, describe};
 use crate::services::experiment::Experiments;
@@ -525,8 +524,8 @@ pub async fn sample_size(caller: &Caller, step: &Step) -> Result<Vec<String>, St
 
         items.push(format!(
             "baseline {}, relative lift {}: {users}",
-            words::percent(baseline),
-            words::percent(lift)
+            percent(baseline, UpTo(2)),
+            percent(lift, UpTo(2))
         ));
     }
 

@@ -70,7 +70,7 @@ impl Shortened {
 
     /// The flags of a record whose version of that change is gone.
     fn lost_by<'a>(&'a self, record: &'a AuditRecord) -> impl Iterator<Item = &'a str> {
-        // Records from before feature level 7 have the key only in their resource.
+        // A stored record may have the key only in its resource.
         let of_resource = record.flags.is_empty().then(|| key_of(&record.resource));
         let keys = record.flags.iter().map(String::as_str).chain(of_resource);
         let time_ms = |time: &Option<Timestamp>| time.as_ref().map(featureops_proto::unix_ms);

@@ -24,6 +24,7 @@ use tonic::Status;
 use super::catalog::Values;
 use super::search::{in_period, period_text};
 use super::{Caller, activity, advice, answer, audiences, causes, experiments, kept};
+use crate::ask::outcomes;
 use crate::services::campaign::Campaigns;
 use crate::services::change::Changes;
 use crate::services::incident::Incidents;
@@ -190,7 +191,7 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
 
             counted("metric definition", "", all.iter().map(line).collect())
         }
-        _ => Box::pin(experiments::listing(caller, step)).await?,
+        _ => Box::pin(outcomes::listing(caller, step)).await?,
     };
 
     Ok(answer(&lines))
@@ -614,7 +615,7 @@ async fn all_decisions(caller: &Caller, step: &Step) -> Result<Vec<String>, Stat
         let mut on_flag = step.clone();
         on_flag.intent.since = None;
         on_flag.intent.until = None;
-        lines.extend(Box::pin(experiments::listing(caller, &on_flag)).await?);
+        lines.extend(Box::pin(outcomes::listing(caller, &on_flag)).await?);
         lines.extend(Box::pin(activity::history(caller, &step.intent)).await?);
     }
     Ok(lines)

@@ -2,14 +2,12 @@
 
 use std::sync::Arc;
 
-pub use featureops_core::targeting::share::{ALL, share};
-use featureops_core::targeting::share::{is_partial, same_conditions, serves};
+use featureops_core::targeting::share::{ALL, is_partial, same_conditions, serves, share};
 use featureops_core::targeting::{edit, exclusion};
 use featureops_evaluation::lint::{self, covers, opposite};
 use featureops_language::request::Step;
 use featureops_language::{self as language, Action, Intent, USER};
-pub use featureops_proto::internal::flag::off_variant;
-use featureops_proto::internal::flag::on_variant;
+use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::{Condition, Flag, Rule};

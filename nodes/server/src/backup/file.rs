@@ -45,19 +45,11 @@ pub struct Draft {
 }
 
 impl Draft {
-    /// Starts a backup that will be named `path`.
+    /// Starts a backup that will be named `path`, and encrypts it if there is a passphrase.
     ///
     /// # Errors
     /// The file exists, another process is writing it, or an I/O error.
-    pub fn begin(path: &Path) -> io::Result<Self> {
-        Self::begin_with(path, None)
-    }
-
-    /// Like [`Draft::begin`], and encrypts the file if there is a passphrase.
-    ///
-    /// # Errors
-    /// See [`Draft::begin`].
-    pub fn begin_with(path: &Path, passphrase: Option<&Passphrase>) -> io::Result<Self> {
+    pub fn begin(path: &Path, passphrase: Option<&Passphrase>) -> io::Result<Self> {
         if path.symlink_metadata().is_ok() {
             return Err(io::Error::new(
                 io::ErrorKind::AlreadyExists,
@@ -141,7 +133,7 @@ impl Draft {
         })();
 
         ended.map_err(|error| format!("'{}' cannot be written: {error}", self.beside.display()))?;
-        let manifest = check_with(&self.beside, self.passphrase.as_ref(), &mut |_| Ok(()))?;
+        let manifest = check(&self.beside, self.passphrase.as_ref(), &mut |_| Ok(()))?;
         place(&self.beside, &self.path)
             .map_err(|error| format!("'{}' cannot be written: {error}", self.path.display()))?;
         self.done = true;
@@ -393,23 +385,11 @@ fn check_head(head: &BackupHead) -> Result<(), String> {
     Ok(())
 }
 
-/// Reads a whole file, verifies everything that does not need the state in memory, and passes each frame to
-/// `each`.
+/// Reads a whole file, verifies everything that does not need the state in memory, and passes each frame to `each`.
 ///
 /// # Errors
-/// Why the file is not a complete backup, or the error of `each`.
+/// Why the file is not a complete backup, the passphrase is missing or wrong, or the error of `each`.
 pub fn check(
-    path: &Path,
-    each: &mut dyn FnMut(Frame) -> Result<(), String>,
-) -> Result<BackupManifest, String> {
-    check_with(path, None, each)
-}
-
-/// Like [`check`], and decrypts the file if it is encrypted.
-///
-/// # Errors
-/// Those of [`check`], or the passphrase is missing or wrong.
-pub fn check_with(
     path: &Path,
     passphrase: Option<&Passphrase>,
     each: &mut dyn FnMut(Frame) -> Result<(), String>,
@@ -520,16 +500,8 @@ pub fn begins_as_backup(path: &Path) -> bool {
 /// Reads only a file's head and tail.
 ///
 /// # Errors
-/// Why the file does not start or end like a backup.
-pub fn peek(path: &Path) -> Result<BackupManifest, String> {
-    peek_with(path, None)
-}
-
-/// Like [`peek`], and decrypts the file if it is encrypted.
-///
-/// # Errors
-/// Those of [`peek`], or the passphrase is missing or wrong.
-pub fn peek_with(path: &Path, passphrase: Option<&Passphrase>) -> Result<BackupManifest, String> {
+/// Why the file does not start or end like a backup, or the passphrase is missing or wrong.
+pub fn peek(path: &Path, passphrase: Option<&Passphrase>) -> Result<BackupManifest, String> {
     let (mut frames, tail_at) = Frames::open(path, passphrase)?;
     let Some((_, Frame::Head(head))) = frames.next()? else {
         return Err("its header is missing: the file was changed".to_owned());
@@ -666,7 +638,7 @@ mod tests {
         std::fs::write(&beside, "before").unwrap();
         std::fs::set_permissions(&beside, std::fs::Permissions::from_mode(0o666)).unwrap();
         let kept = File::open(&beside).unwrap();
-        let draft = Draft::begin(&path).unwrap();
+        let draft = Draft::begin(&path, None).unwrap();
         let draft_metadata = std::fs::metadata(&beside).unwrap();
         let before = kept.metadata().unwrap();
         assert_eq!(draft_metadata.permissions().mode() & 0o777, 0o600);
@@ -675,7 +647,7 @@ mod tests {
 
         // Another process tries concurrently, including one that opened the old file.
         assert_eq!(
-            Draft::begin(&path).err().unwrap().kind(),
+            Draft::begin(&path, None).err().unwrap().kind(),
             io::ErrorKind::WouldBlock
         );
 
@@ -686,7 +658,7 @@ mod tests {
 
         std::fs::write(&theirs, "theirs").unwrap();
         std::os::unix::fs::symlink(&theirs, &beside).unwrap();
-        let refused = Draft::begin(&path).err().unwrap();
+        let refused = Draft::begin(&path, None).err().unwrap();
         assert!(
             refused.to_string().contains("may be a link: remove it"),
             "{refused}"
@@ -696,6 +668,6 @@ mod tests {
         assert!(beside.symlink_metadata().unwrap().is_symlink());
         std::fs::remove_file(&beside).unwrap();
         std::os::unix::fs::symlink(folder.path().join("nowhere"), &beside).unwrap();
-        assert!(Draft::begin(&path).is_err() && !folder.path().join("nowhere").exists());
+        assert!(Draft::begin(&path, None).is_err() && !folder.path().join("nowhere").exists());
     }
 }

@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::PIECE_BYTES;
 use super::encryption::Passphrase;
-use super::file::check_with;
+use super::file::check;
 
 const MAX_NAMED_FILES: usize = 20;
 const MAX_CAUSE_CHARS: usize = 600;
@@ -294,7 +294,7 @@ pub fn unpack(
     remove(&history).map_err(failed)?;
     let mut open = None;
     let mut folders = BTreeSet::new();
-    let read = check_with(backup, passphrase, &mut |frame| match frame {
+    let read = check(backup, passphrase, &mut |frame| match frame {
         Frame::History(piece) => write(&unpacking, &piece, &mut open, &mut folders).map_err(failed),
         _ => Ok(()),
     })?;

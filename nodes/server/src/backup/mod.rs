@@ -16,7 +16,6 @@ pub mod encryption;
 pub mod file;
 pub(crate) mod history;
 pub mod restore;
-#[doc(hidden)]
 pub mod returning;
 
 use featureops_proto::v1::BackupFrame;

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   folder empty ── file whole ── level known ── state decodes, has the digest, its invariants hold ── unit key is the state's
-//!       ──> State::restore_as: new id, nobody owns, membership empty, receipt key new ──> folder (featureops_cluster::restore)
+//!       ──> State::restore: new id, nobody owns, membership empty, receipt key new ──> folder (featureops_cluster::restore)
 //! ```
 //!
 //! The folder gets the unit key of before and a peer key of its own: the new cluster believes no caller that does not prove to
@@ -20,7 +20,7 @@ use featureops_proto::v1::backup_frame::Frame;
 use featureops_state::{Restoration, State, check_feature_level};
 
 use super::encryption::Passphrase;
-use super::file::check_with;
+use super::file::check;
 use super::history;
 use super::returning::Returning;
 
@@ -45,7 +45,6 @@ pub struct Order {
 }
 
 /// How to restore.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Options {
     /// The cluster sends no webhook, and does not use the original one's history store.
@@ -67,37 +66,12 @@ pub struct Restored {
     pub position: u64,
 }
 
-/// Restores.
+/// Restores a backup, and returns what it brings back.
 ///
 /// # Errors
 /// What stands against it, in words. Unless it was the disk that failed in the middle, nothing was written; then the folder
 /// is marked as unfinished, and no node starts on it.
-pub async fn restore(environment: &Environment, order: Order) -> Result<Restored, String> {
-    restore_with(environment, order, None)
-        .await
-        .map(|(restored, _)| restored)
-}
-
-/// Like [`restore`], and decrypts the file if it is encrypted. Also returns the number of tokens: with none, authentication is off.
-///
-/// # Errors
-/// Those of [`restore`], or the passphrase is missing or wrong.
-pub async fn restore_with(
-    environment: &Environment,
-    order: Order,
-    passphrase: Option<&Passphrase>,
-) -> Result<(Restored, usize), String> {
-    restore_as(environment, order, passphrase, Options::default())
-        .await
-        .map(|(restored, returning)| (restored, returning.tokens.len()))
-}
-
-/// Like [`restore_with`]. Also returns what the backup brings back.
-///
-/// # Errors
-/// Those of [`restore_with`].
-#[doc(hidden)]
-pub async fn restore_as(
+pub async fn restore(
     environment: &Environment,
     order: Order,
     passphrase: Option<&Passphrase>,
@@ -132,7 +106,7 @@ pub async fn restore_as(
     };
 
     state
-        .restore_as(&restoration)
+        .restore(&restoration)
         .map_err(|refusal| refusal.message)?;
     if head.has_history {
         state.hold_history_locally();
@@ -192,7 +166,7 @@ type Whole = (BackupManifest, Vec<u8>, Option<Vec<u8>>);
 
 fn read(file: &Path, passphrase: Option<&Passphrase>) -> Result<Whole, String> {
     // First without holding any of it: what is damaged costs no memory.
-    let whole = check_with(file, passphrase, &mut |_| Ok(()))?;
+    let whole = check(file, passphrase, &mut |_| Ok(()))?;
     let length = whole
         .tail
         .as_ref()
@@ -200,7 +174,7 @@ fn read(file: &Path, passphrase: Option<&Passphrase>) -> Result<Whole, String> {
         .min(RESERVED_BYTES_MAX);
     let mut bytes = Vec::with_capacity(usize::try_from(length).unwrap_or_default());
     let mut key = None;
-    let manifest = check_with(file, passphrase, &mut |frame| {
+    let manifest = check(file, passphrase, &mut |frame| {
         match frame {
             Frame::Piece(piece) => bytes.extend_from_slice(&piece),
             Frame::UnitKey(found) => key = Some(found),

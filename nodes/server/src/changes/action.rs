@@ -312,7 +312,8 @@ fn experiment_action(environment: &str, state: &State, command: &Command) -> Opt
 fn protection_action(environment: &str, state: &State, command: &Command) -> Option<String> {
     let named = |rules: &[GuardRule]| {
         let name_of = |key: &str| state.metric_name(environment, key);
-        let name = |rule: &GuardRule| featureops_guard::wording::named_rule(rule, &name_of);
+        let name =
+            |rule: &GuardRule| featureops_guard::report::plain_readings::named_rule(rule, &name_of);
         guardrails(&Vec::from_iter(rules.iter().map(name)))
     };
     let describe = |rollout: &Rollout| describe_rollout(rollout, named(&rollout.guardrails));
@@ -438,8 +439,8 @@ pub fn guardrails(rules: &[GuardRule]) -> String {
     let text = |rule: &GuardRule| {
         format!(
             "{} ({})",
-            featureops_guard::wording::label(rule),
-            featureops_guard::wording::limit(rule)
+            featureops_guard::report::plain_readings::label(rule),
+            featureops_guard::report::plain_readings::limit(rule)
         )
     };
     rules.iter().map(text).collect::<Vec<_>>().join(", ")

@@ -104,21 +104,15 @@ fn is_rename(old: &Flag, new: &Flag) -> bool {
 }
 
 /// Names the flags or experiments for which the review has no room for `what`.
-pub(super) fn note_left_out(review: &mut ChangeReview, state: &State, what: &str, keys: &[&str]) {
+pub(super) fn note_left_out(review: &mut ChangeReview, what: &str, keys: &[&str]) {
     if keys.is_empty() {
         return;
     }
 
     let keys = Cut::new(keys, MAX_NAMED).joined(", ");
     let note = format!("This review has no room for the {what} of {keys}.");
-    if review.notes.contains(&note) || review.warnings.contains(&note) {
-        return;
-    }
-
-    // A review is stored, and an older node would drop its notes.
-    if state.feature_level() < super::review::NOTES_LEVEL {
-        review.warnings.push(note);
-    } else {
+    // A stored review may have the note among its warnings.
+    if !(review.notes.contains(&note) || review.warnings.contains(&note)) {
         review.notes.push(note);
     }
 }
@@ -162,7 +156,7 @@ pub fn add(
     }
 
     let left_out = Vec::from_iter(experiments.map(|(key, _)| key));
-    note_left_out(review, after, "plan and result", &left_out);
+    note_left_out(review, "plan and result", &left_out);
 
     let mut drafts = Vec::new();
     let mut unassessed = Vec::new();
@@ -206,7 +200,7 @@ pub fn add(
         }
     }
 
-    note_left_out(review, after, "impact estimate", &unassessed);
+    note_left_out(review, "impact estimate", &unassessed);
 
     let dependents = Cut::new(dependents, MAX_FLAGS);
     let names = dependents.joined(", ");
@@ -284,20 +278,7 @@ pub async fn add_readings(caller: &Caller, review: &mut ChangeReview, drafts: Ve
             ..Default::default()
         };
 
-        let mut assessed = assessed.map_or_else(unknown, tonic::Response::into_inner);
-        // A review is stored, and an older node would drop these fields.
-        let level = caller
-            .host
-            .replica
-            .read(featureops_state::State::feature_level);
-        assessed.assumes_all_users &= level >= super::review::NOTES_LEVEL;
-        if level < featureops_proto::internal::levels::CONSEQUENCES {
-            assessed.hints.clear();
-            assessed.assumed_users = 0;
-            assessed.named_users_note.clear();
-            assessed.changes_nobody = false;
-            assessed.traffic_gaps.clear();
-        }
+        let assessed = assessed.map_or_else(unknown, tonic::Response::into_inner);
         review.impacts.insert(key_of(&name).to_owned(), assessed);
     }
 }

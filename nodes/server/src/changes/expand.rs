@@ -8,7 +8,6 @@ use featureops_core::targeting::share::same_conditions;
 use featureops_core::targeting::{edit, intent};
 use featureops_core::{definition, rebase, refusal, request};
 use featureops_proto::internal::flag::set_fields;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::{edits, is_launch};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
@@ -18,7 +17,6 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, unix_ms};
 use featureops_state::State;
-use featureops_state::changes::{INTENT_LEVEL, STRICT_LEVEL};
 use featureops_text::format::key_of;
 use prost_types::{FieldMask, Timestamp};
 use tonic::Status;
@@ -26,7 +24,7 @@ use tonic::Status;
 use super::moved_end;
 use crate::caller::Caller;
 
-/// Half of the operations that any feature level allows.
+/// Leaves room for a change's other operations.
 const MAX_CANCELLED: usize = 32;
 
 /// An operation that has a handler.
@@ -120,7 +118,6 @@ pub fn expand(
             None => edit::apply(&request.name, None, wanted)?,
         };
 
-        let flag = edit::for_level(flag, state.feature_level());
         if let Edit::TurnOff(audience) = wanted
             && change.apply_time.is_none()
         {
@@ -158,8 +155,7 @@ pub fn expand(
             );
 
             paths = rebase::changed_fields(before, &flag);
-            start = intent::start(&change.name, before, edited.edits)
-                .filter(|_| state.feature_level() >= INTENT_LEVEL);
+            start = intent::start(&change.name, before, edited.edits);
         }
 
         if let Some(time) = edited.end_time {
@@ -287,14 +283,6 @@ fn end_of_write(
     key: &str,
     time: Timestamp,
 ) -> Result<(Schedule, Option<Schedule>), Status> {
-    if state.feature_level() < levels::MERGED_LISTS {
-        return Err(refusal::invalid(
-            "end_time",
-            "",
-            "needs feature level 10 to take back a SetFlag",
-        ));
-    }
-
     let is_of_flag = |name: &str| key_of(name) == key;
     let operations = change.operations.iter().flat_map(|step| &step.request);
     let mut writes = Vec::new();
@@ -407,7 +395,6 @@ fn checked_end(
 
     let refuse = |problem: &str| Err(refusal::invalid("end_time", "", problem));
     match before {
-        _ if state.feature_level() < STRICT_LEVEL => refuse("needs feature level 6; upgrade the cluster first").hint(refusal::UPGRADE_HINT),
         _ if unix_ms(&time) <= start_ms => refuse("must be after the change's start"),
         Some(before) => Ok(before),
         None => refuse("has nothing to take back, because the edit changes nothing; schedule the opposite edit instead")

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::merge::MAX_SAID_BYTES;
 use featureops_core::{definition, refusal};
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{Entry, UpdateSegmentUnits, WaitingEdits};
 use featureops_proto::v1::applied_file::entry::Said;
@@ -206,7 +205,6 @@ pub fn complete(
         .unwrap_or_default();
     let used_bytes = change_bytes.max(recorded.encoded_len() + file.encoded_len());
     let mut room = ROOMY_BYTES.saturating_sub(used_bytes).min(MAX_SAID_BYTES);
-    let is_kept = after.feature_level() >= levels::MERGED_LISTS;
 
     file.other_flags.clear();
     for (path, entry) in &mut file.entries {
@@ -223,8 +221,8 @@ pub fn complete(
 
         let said_bytes = entry.said.as_ref().map_or(0, Said::encoded_len);
         match room.checked_sub(said_bytes) {
-            Some(left) if is_kept => room = left,
-            _ => entry.said = None,
+            Some(left) => room = left,
+            None => entry.said = None,
         }
     }
     Ok(())

@@ -3,7 +3,6 @@
 use featureops_core::targeting::timeline::Timeline;
 use featureops_core::{definition, rebase};
 use featureops_proto::internal::flag::{FIELDS, Kind, copy, differing};
-use featureops_proto::internal::levels;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -47,21 +46,18 @@ pub fn edit_of(set: &SetFlagRequest, base: &Flag) -> ScheduledChange {
 }
 
 /// Whether a write changes a label of the flag that an approval cannot merge, such as its owner.
-pub fn writes_single_label(state: &State, set: &SetFlagRequest, flag: &Flag) -> bool {
+pub fn writes_single_label(set: &SetFlagRequest, flag: &Flag) -> bool {
     let mut paths = edit_of(set, flag).update_mask.unwrap_or_default().paths;
-    if state.feature_level() >= levels::MERGED_LISTS {
-        paths.retain(|path| path != "tags");
-    }
+    paths.retain(|path| path != "tags");
     FIELDS
         .iter()
         .any(|(label, kind)| *kind == Kind::Label && paths.iter().any(|path| path == label))
 }
 
 /// The base of a step that writes this flag. With its version, an approval merges its tags.
-pub fn base_of_step(state: &State, flag: Flag) -> Flag {
-    let merges_lists = state.feature_level() >= levels::MERGED_LISTS;
+pub fn base_of_step(flag: Flag) -> Flag {
     Flag {
-        flag_version: if merges_lists { flag.flag_version } else { 0 },
+        flag_version: flag.flag_version,
         ..definition::flag(flag)
     }
 }
@@ -107,9 +103,6 @@ pub fn base_of(
     let Some(Action::Change(change)) = &schedule.action else {
         return None;
     };
-    if state.feature_level() < levels::MERGED_LISTS {
-        return None;
-    }
     let timeline = Timeline::of(state, environment, &schedule.flag)?;
     let version = timeline.flag.flag_version;
     let edited = change.flag.as_ref()?;
@@ -168,7 +161,7 @@ fn base_of_repeated_item(
     edit: &ScheduledChange,
 ) -> Option<Flag> {
     let paths = rebase::named_paths(edit.update_mask.as_ref())?;
-    if state.feature_level() < levels::MERGED_LISTS || paths.iter().any(|path| path == "rules") {
+    if paths.iter().any(|path| path == "rules") {
         return None;
     }
     let flag = state.flag(environment, key)?;
@@ -176,8 +169,8 @@ fn base_of_repeated_item(
 }
 
 /// Makes each end take back only the items that its start wrote, such as one override.
-pub fn with_bases_of_ends(state: &State, mut all: Vec<Expanded>) -> Vec<Expanded> {
-    if state.feature_level() < levels::MERGED_LISTS || all.iter().all(|step| step.end.is_none()) {
+pub fn with_bases_of_ends(mut all: Vec<Expanded>) -> Vec<Expanded> {
+    if all.iter().all(|step| step.end.is_none()) {
         return all;
     }
     let written: Vec<Flag> = all
@@ -237,7 +230,7 @@ pub fn merge_segments(state: &State, operations: &mut [AskStep]) -> Result<(), S
     Ok(())
 }
 
-/// A request from before feature level 10 has only the whole new segment, which would undo a later edit.
+/// A stored request without a base has only the whole new segment, which would undo a later edit.
 pub fn check_segments_have_bases(state: &State, record: &ChangeRecord) -> Result<(), Status> {
     for step in record
         .request
@@ -260,9 +253,6 @@ pub fn check_segments_have_bases(state: &State, record: &ChangeRecord) -> Result
 /// Stores with each operation what it is an edit of, so that a refresh can tell its edit from other people's.
 pub fn note_bases(state: &State, author: &Principal, change: &mut ChangeRequest) {
     let environment = environment_of(&change.name);
-    if state.feature_level() < levels::MERGED_LISTS {
-        return;
-    }
     for step in &mut change.operations {
         match &mut step.request {
             Some(Operation::SetSegment(set)) => {

@@ -34,8 +34,8 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{timestamp, unix_ms};
 use featureops_state::State;
-use featureops_state::changes::{INTENT_LEVEL, MAX_OPERATIONS, STRICT_LEVEL};
-use featureops_text::format::key_of;
+use featureops_state::changes::MAX_OPERATIONS;
+use featureops_text::format::{capitalized, key_of};
 use prost::Message as _;
 use prost_types::Timestamp;
 use tonic::Status;
@@ -324,9 +324,7 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
     let mut record = ChangeRecord::default();
     let mut environment = None;
     let mut warnings = std::mem::take(&mut given.warnings);
-    if state.feature_level() >= INTENT_LEVEL {
-        given.warnings = bounded(warnings.clone());
-    }
+    given.warnings = bounded(warnings.clone());
     warnings.extend(operation::ignored_dry_runs(&given.operations));
     check_rights_last(
         &state,
@@ -339,7 +337,7 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
         operation,
         intent,
         end,
-    } in &merges::with_bases_of_ends(&state, expand(caller, &state, &given)?)
+    } in &merges::with_bases_of_ends(expand(caller, &state, &given)?)
     {
         let mut step = authorize(caller, operation, &given.operations)?;
 
@@ -502,13 +500,13 @@ fn pin_target(
 
             // A flag's pin leaves out its labels, so approving would replace a later edit of the same label.
             if let Some(flag) = &flag
-                && merges::writes_single_label(state, set, flag)
+                && merges::writes_single_label(set, flag)
             {
                 record
                     .flag_etags
                     .insert(step.flag.clone(), flag.etag.clone());
             }
-            step.base = flag.map(|flag| merges::base_of_step(state, flag));
+            step.base = flag.map(merges::base_of_step);
         }
         (
             Operation::SetSegment(_) | Operation::StartExperiment(_) | Operation::StopExperiment(_),
@@ -615,7 +613,7 @@ fn reviewed(
         .collect::<Option<Vec<_>>>()
         .filter(|titles| !titles.is_empty())
     {
-        review.summary = timeline::capitalized(titles.join(", then ")) + ".";
+        review.summary = capitalized(&titles.join(", then ")) + ".";
     }
 
     if ends.len() > moves.len() {
@@ -680,10 +678,6 @@ fn reviewed(
         let lacking = review::lacking_approver(caller, before, &request.flags);
         review::add_hinted(&mut review, lacking);
     }
-    // A review is stored, and an older node would drop this field.
-    if before.feature_level() < featureops_proto::internal::levels::CONSEQUENCES {
-        review.hints.clear();
-    }
 
     request.review = Some(review);
     crate::consequences::review::add(caller, before, &after, &record, unknown, &mut request);
@@ -704,33 +698,19 @@ fn pin_flags(
     flags: &[String],
     record: &mut ChangeRecord,
 ) {
-    let etag = |flag: &String| {
-        (
-            flag.clone(),
-            before
-                .flag(&caller.environment, flag)
-                .unwrap_or_default()
-                .etag,
-        )
-    };
+    let names = flags.iter().map(|flag| caller.name("flags", flag));
+    let edited = flags
+        .iter()
+        .filter_map(|key| after.flag(&caller.environment, key));
 
-    if before.feature_level() < STRICT_LEVEL {
-        record.flag_etags = flags.iter().map(etag).collect();
-    } else {
-        let names = flags.iter().map(|flag| caller.name("flags", flag));
-        let edited = flags
+    let segments = after.segments_asked(&caller.environment, &edited.collect::<Vec<_>>());
+    let names = names.chain(
+        segments
             .iter()
-            .filter_map(|key| after.flag(&caller.environment, key));
+            .map(|segment| caller.name("members", segment)),
+    );
 
-        let segments = after.segments_asked(&caller.environment, &edited.collect::<Vec<_>>());
-        let names = names.chain(
-            segments
-                .iter()
-                .map(|segment| caller.name("members", segment)),
-        );
-
-        record
-            .pins
-            .extend(names.map(|name| (name.clone(), before.pin(&name))));
-    }
+    record
+        .pins
+        .extend(names.map(|name| (name.clone(), before.pin(&name))));
 }

@@ -5,7 +5,6 @@
 use featureops_core::targeting::share::{ALL, same_conditions};
 use featureops_core::{definition, refusal};
 use featureops_proto::internal::flag::differing;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::targeting::edits;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -27,7 +26,7 @@ pub fn candidates(
     environment: &str,
     key: &str,
 ) -> Vec<Schedule> {
-    if change.apply_time.is_some() || state.feature_level() < levels::MERGED_LISTS {
+    if change.apply_time.is_some() {
         return Vec::new();
     }
     running_ends(state.pending_schedules(environment, key))

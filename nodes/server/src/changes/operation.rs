@@ -16,10 +16,6 @@ use featureops_api::rpc::schedule_service_server::ScheduleService as _;
 use featureops_api::rpc::segment_service_server::SegmentService as _;
 use featureops_api::rpc::summary_service_server::SummaryService as _;
 use featureops_cluster::environment::BoxFuture;
-use featureops_core::refusal;
-use featureops_core::refusal::Hinted as _;
-use featureops_proto::ErrorCode;
-use featureops_proto::internal::levels;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{AskStep, ChangeCampaignRequest};
 use tonic::Status;
@@ -39,8 +35,8 @@ use crate::services::schedule::Schedules;
 use crate::services::segment::Segments;
 use crate::services::summary::Summaries;
 
-/// Refuses an operation that an older node would drop from a stored change request, or that must not be stored there.
-fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
+/// Refuses an operation that would store a secret in a change request.
+fn check_has_no_secret(operation: &Operation) -> Result<(), Status> {
     if let Operation::SetGuardSettings(set) = operation
         && set
             .settings
@@ -49,50 +45,6 @@ fn check_level(caller: &Caller, operation: &Operation) -> Result<(), Status> {
     {
         let message = "a change request cannot name a Prometheus server, because its readers would see the secrets; run that command by itself";
         return Err(Status::invalid_argument(message));
-    }
-
-    let feature_level = caller.host.replica.read(|state| state.feature_level());
-    if matches!(operation, Operation::SetLayer(_)) && feature_level < levels::REQUESTED_LAYERS {
-        let message = format!(
-            "a change request can create a layer, as an experiment on a share of users needs, from feature level {}; \
-             create the layer first, or upgrade the cluster",
-            levels::REQUESTED_LAYERS
-        );
-        return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message).hint(
-            "use 'layer set' and 'experiment create --layer', or see 'featureops upgrade plan'",
-        ));
-    }
-
-    if let Operation::PromoteFlags(promote) = operation
-        && (promote.with_overrides || promote.start_off)
-        && feature_level < levels::REQUESTED_COPIES
-    {
-        let message = format!(
-            "a change request can copy flags with their overrides, or turned off, from feature level {}",
-            levels::REQUESTED_COPIES
-        );
-        return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
-    }
-
-    if matches!(operation, Operation::CreateCampaign(create) if create.require_variants) {
-        let what = "a change request that refuses a campaign without variants needs";
-        caller.host.require_level(levels::ADDED_IDEAS, what)?;
-    }
-
-    let is_new = matches!(
-        operation,
-        Operation::ResumeCampaign(_)
-            | Operation::StopCampaign(_)
-            | Operation::ConcludeExperiment(_)
-            | Operation::SetGuardSettings(_)
-    );
-    let level = levels::APPROVAL_BY_EFFECT;
-    if is_new && feature_level < level {
-        let message = format!(
-            "a change request can resume or stop a campaign, save a conclusion or change guardrail defaults, from feature level {level}; \
-             make that change by itself, or upgrade the cluster"
-        );
-        return Err(refusal::coded(ErrorCode::FeatureLevelTooLow, message));
     }
     Ok(())
 }
@@ -122,7 +74,7 @@ macro_rules! operations {
 
         /// Calls the operation's ordinary handler, which does not authorize it.
         pub fn call<'a>(caller: &'a Caller, operation: &Operation, request_id: String, validate_only: bool) -> BoxFuture<'a, Result<(), Status>> {
-            if let Err(refused) = check_level(caller, operation) {
+            if let Err(refused) = check_has_no_secret(operation) {
                 return Box::pin(std::future::ready(Err(refused)));
             }
             match operation.clone() {

@@ -7,7 +7,6 @@ use featureops_core::targeting::share::serves;
 use featureops_core::usage::read;
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{off_variant, on_variant};
-use featureops_proto::internal::levels;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
@@ -19,7 +18,7 @@ use featureops_proto::v1::{
 use featureops_state::store::Resource as _;
 use featureops_state::store::parse_record_name;
 use featureops_state::{Shards, State};
-use featureops_text::format::{key_of, plural};
+use featureops_text::format::{capitalized, key_of, plural};
 use featureops_text::internal::cut::Cut;
 use featureops_text::internal::serving;
 use featureops_text::words;
@@ -35,8 +34,6 @@ const MAX_SEGMENT_USERS: usize = 20;
 pub const MAX_FLAGS: usize = 200;
 const MAX_TEXT_BYTES: usize = 256 << 10;
 const USAGE_DAYS: i64 = 7;
-/// The feature level from which a stored review has notes, and says what its estimates assume.
-pub(super) const NOTES_LEVEL: u32 = levels::REVIEW_NOTES;
 
 /// The keys of the flags that the steps name, and of those that an import changes.
 pub fn changed_flags(
@@ -169,11 +166,6 @@ pub fn of(
             .extend(conflicts(environment, before, &old, &new, change));
     }
 
-    // A review is stored, and an older node would drop its notes.
-    if after.feature_level() < NOTES_LEVEL {
-        review.warnings.append(&mut review.notes);
-    }
-
     if shown < change.flags.len() {
         review.warnings.push(format!(
             "It also changes {} that this review has no room for.",
@@ -219,11 +211,7 @@ fn summary(environment: &str, before: &State, after: &State, commands: &[Command
         .collect();
 
     actions.dedup();
-    let mut summary = actions.join(", then ").replace(char::is_control, " ") + ".";
-    if let Some(first) = summary.get_mut(..1) {
-        first.make_ascii_uppercase();
-    }
-    summary
+    capitalized(&actions.join(", then ").replace(char::is_control, " ")) + "."
 }
 
 /// Shows how each segment changes, and warns about the flags that use it.

@@ -7,8 +7,8 @@ use featureops_core::targeting::drawing;
 use featureops_core::targeting::edit::{self, refuse};
 use featureops_core::targeting::share::{ALL, same_conditions, serves};
 use featureops_core::{Core, refusal};
+use featureops_guard::report::plain_readings::is_business_metric_per_event;
 use featureops_guard::suggest::{refusals, with_defaults};
-use featureops_guard::wording::is_business_metric_per_event;
 use featureops_proto::internal::flag::on_variant;
 use featureops_proto::internal::stages::effective_stages;
 use featureops_proto::log::entry::Command;
@@ -20,7 +20,7 @@ use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
     Condition, Flag, Guard, GuardRule, Rollout, Rule, Schedule, WeightedVariant, schedule,
 };
-use featureops_proto::{Collection, ErrorCode, Name};
+use featureops_proto::{Collection, Name};
 use featureops_state::guards::shares;
 use featureops_state::{State, rollouts};
 use featureops_text::format::share_text;
@@ -82,9 +82,7 @@ fn guardrails(
         Vec::new()
     };
 
-    if state.feature_level() >= rollouts::COURSE_LEVEL {
-        defaults.extend(refusals(&defaults));
-    }
+    defaults.extend(refusals(&defaults));
     let mut rules = with_defaults(chosen, defaults);
     state.mark_per_user(environment, &mut rules);
     let is_guarded = !rules.is_empty() || state.stored::<Guard>(environment, flag).is_some();
@@ -208,12 +206,6 @@ pub fn stages(given: &[Stage], present: u32, is_guarded: bool, period_ms: i64) -
 pub fn start_command(state: &State, given: &Rollout) -> Result<Command, Status> {
     let (environment, key) =
         rollouts::parse_name(&given.name).map_err(|error| refusal::refused(&error))?;
-    if state.feature_level() < rollouts::LEVEL {
-        return Err(refusal::coded(
-            ErrorCode::FeatureLevelTooLow,
-            "rollouts need feature level 6; upgrade the cluster first".to_owned(),
-        ));
-    }
     // A running rollout is not refused at once, because this request may repeat the one that started it.
     complete(state, environment, key, given).map_err(|status| {
         state
@@ -257,7 +249,7 @@ fn per_event_warnings(rollout: &Rollout) -> impl Iterator<Item = String> {
         format!(
             "{flag}: this rollout compares {metric} per event, not per user. If the variant makes fewer users send that event, as \
              when it loses buyers, this guardrail will not notice. A guardrail compares users if it has no statistic, filter or \
-             absolute limit, and the cluster is at feature level 9."
+             absolute limit."
         )
     })
 }

@@ -10,7 +10,7 @@ use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::timeline_step::Served;
 use featureops_proto::v1::{ChangeRequest, ChangeReview, Condition, Flag, Schedule, TimelineStep};
 use featureops_state::State;
-use featureops_text::format::{key_of, value_text};
+use featureops_text::format::{capitalized, key_of, value_text};
 use featureops_text::internal::cut::Cut;
 use featureops_text::words;
 
@@ -26,16 +26,9 @@ const MAX_STEPS: usize = 120;
 const UNSAVED: &str = "unsaved/";
 pub const BEFORE_STEPS: &str = "Before the scheduled steps";
 
-pub fn capitalized(mut text: String) -> String {
-    text.get_mut(..1)
-        .into_iter()
-        .for_each(str::make_ascii_uppercase);
-    text
-}
-
 fn title(step: &Step) -> String {
     match &step.schedule.intent {
-        Some(intent) => capitalized(intent::title(intent, &step.schedule.flag)),
+        Some(intent) => capitalized(&intent::title(intent, &step.schedule.flag)),
         None if step.failure.is_some() => format!("Change {}", step.schedule.flag),
         None if step.after.archived => format!("Archive {}", step.schedule.flag),
         None => featureops_text::title::of_edit(Some(&step.before), &step.after),
@@ -281,7 +274,7 @@ pub fn add_to(
     unsaved: &[Schedule],
 ) {
     let left_out = add_steps(review, environment, before, after, change, unsaved);
-    note_left_out(review, after, "timeline", &left_out);
+    note_left_out(review, "timeline", &left_out);
 }
 
 /// Returns the flags for whose timelines the review has no room.
@@ -420,7 +413,7 @@ pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, reco
         return;
     };
 
-    note_left_out(&mut review, state, "timeline", &left_out);
+    note_left_out(&mut review, "timeline", &left_out);
     review.timeline = today.timeline;
     change.review = Some(review);
 }

@@ -3,7 +3,6 @@
 use featureops_automation::memory::losses;
 use featureops_core::consequences::{self, ViableSchedules, visible};
 use featureops_core::names;
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ChangeRecord, Entry};
 use featureops_proto::unix_ms;
@@ -63,7 +62,7 @@ pub fn add(
     consequences::add(&mut findings, unknown);
     findings.cut(MAX_FINDINGS);
     if let Some(review) = &mut change.review {
-        set(review, super::message(after, &findings), before);
+        set(review, super::message(after, &findings));
     }
 }
 
@@ -103,7 +102,7 @@ fn scheduled(
 }
 
 /// Replaces a review's consequences, which come first among its warnings.
-fn set(review: &mut ChangeReview, consequences: Consequences, state: &State) {
+fn set(review: &mut ChangeReview, consequences: Consequences) {
     let earlier = review.consequences.take().unwrap_or_default();
     let earlier = warnings(&earlier);
     let mut lines = warnings(&consequences);
@@ -115,10 +114,7 @@ fn set(review: &mut ChangeReview, consequences: Consequences, state: &State) {
     lines.append(&mut review.warnings);
     review.warnings = lines;
 
-    // A review is stored, and an older node would drop this field.
-    if has_any && state.feature_level() >= levels::CONSEQUENCES {
-        review.consequences = Some(consequences);
-    }
+    review.consequences = has_any.then_some(consequences);
 }
 
 /// Works out a pending change's consequences anew, because an experiment or a schedule may have begun since its review.

@@ -12,6 +12,7 @@ mod connectors;
 mod event_history;
 mod guardrails;
 mod language_model;
+mod level;
 mod log;
 pub(crate) mod members;
 pub(crate) mod relays;
@@ -158,7 +159,7 @@ fn examined(host: &Host, members: &[Surveyed]) -> NodeHealth {
     findings.push(ledger_finding(&usage));
     findings.push(history_finding(shortened));
     findings.extend(guardrails::findings(host));
-    findings.extend(event_history::finding(host));
+    findings.push(event_history::finding(host));
     findings.extend(capacity::findings(host));
     findings.extend(voters::finding(&health));
     findings.extend(placement_finding(host));

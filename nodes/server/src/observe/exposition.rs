@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use featureops_actors::supervisor::Standing;
+use featureops_actors::directory::Standing;
 use featureops_automation::guard::health;
 use featureops_core::replication::freshness;
 use featureops_proto::unix_ms;
@@ -358,7 +358,7 @@ impl Metrics {
         );
     }
 
-    /// A gauge in seconds, and the same under its older name in milliseconds.
+    /// A gauge in seconds.
     fn duration(&mut self, name: &str, help: &str, ms: impl TryInto<i64>) {
         let ms = ms.try_into().unwrap_or(i64::MAX);
         self.0.register(
@@ -366,7 +366,6 @@ impl Metrics {
             help,
             ConstGauge::new(ms as f64 / 1_000.0),
         );
-        self.gauge(&format!("{name}_milliseconds"), help, ms);
     }
 
     fn counters(
@@ -663,7 +662,6 @@ mod tests {
         let text = metrics.text();
         for line in [
             "featureops_publish_lag_seconds 1.5",
-            "featureops_publish_lag_milliseconds 1500",
             "# TYPE featureops_evaluations_total counter",
             "featureops_evaluations_total{reason=\"SPLIT\"} 1",
             "featureops_facts_total{verdict=\"OVERSIZED\"} 3",

@@ -6,5 +6,3 @@ mod otlp;
 mod rollouts;
 mod storage;
 pub mod telemetry;
-
-pub use featureops_core::observation;

@@ -1,6 +1,7 @@
 //! The gauges of volumes and of replicated buffers, by which an alert can tell that one is filling.
 
-use featureops_serving::history::volumes::{Buffer, Space, Volume, buffers, volumes};
+use featureops_connectors::warehouse::space::Space;
+use featureops_serving::history::volumes::{Buffer, Volume, buffers, volumes};
 use featureops_serving::host::Host;
 
 /// A gauge with one label.

@@ -15,7 +15,7 @@ use featureops_core::access::secret;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, definition, refusal};
-use featureops_proto::internal::{levels, person};
+use featureops_proto::internal::person;
 use featureops_proto::log::change_account::{self as change, Change};
 use featureops_proto::log::{ChangeAccount, entry};
 use featureops_proto::v1::sign_in_options::Passwords;
@@ -97,25 +97,18 @@ impl Accounts {
     }
 
     fn passwords(&self) -> Passwords {
-        if !self.host.access.passwords().are_on {
-            Passwords::Off
-        } else if self.host.replica.read(State::feature_level) < levels::ACCOUNTS {
-            Passwords::NeedsUpgrade
-        } else {
+        if self.host.access.passwords().are_on {
             Passwords::On
+        } else {
+            Passwords::Off
         }
     }
 
     fn require_passwords(&self) -> Result<(), Status> {
-        let message = match self.passwords() {
-            Passwords::On => return Ok(()),
-            Passwords::NeedsUpgrade => {
-                "Passwords need feature level 10. Finish the cluster's upgrade first."
-            }
-            Passwords::Off | Passwords::Unspecified => {
-                "Passwords are turned off in this node's settings, as they are by default with single sign-on."
-            }
-        };
+        if self.passwords() == Passwords::On {
+            return Ok(());
+        }
+        let message = "Passwords are turned off in this node's settings, as they are by default with single sign-on.";
         Err(refusal::failed_precondition("PASSWORDS_OFF", message))
     }
 

@@ -20,7 +20,7 @@ use featureops_proto::v1::{
     VerifyAuditResponse,
 };
 use featureops_proto::{Collection, environment_of};
-pub use featureops_serving::alarms::raise_alarm;
+use featureops_serving::alarms::raise_alarm;
 use featureops_serving::host::Host;
 use featureops_state::State;
 use tokio::sync::mpsc;

@@ -101,7 +101,7 @@ fn matching(
         names.any(|name| name.to_lowercase().contains(&text))
     };
 
-    // Records from before feature level 7 have the key only in their resource.
+    // A stored record may have the key only in its resource.
     let of_flag = format!("/flags/{}", request.flag);
     let has_flag = |record: &AuditRecord| {
         request.flag.is_empty()

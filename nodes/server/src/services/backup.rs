@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::backup_service_server::BackupService;
-pub use featureops_core::definition::backup as noted;
+use featureops_core::definition::backup as noted;
 use featureops_core::limits::BACKUP_FRAMES_MAX;
 use featureops_core::refusal::Failure;
 use featureops_core::request::{Reply, required};
@@ -143,9 +143,6 @@ impl BackupService for Backups {
 
 /// Records who asks for the cluster's secrets. A cluster that cannot take writes must still give its backup.
 async fn audit(host: Arc<Host>, request: Request<RecordBackupRequest>, asked: StreamBackupRequest) {
-    if host.replica.read(State::feature_level) < featureops_state::teams::LEVEL {
-        return;
-    }
     let (from, _) = sent(request);
     let command = entry::Command::NoteBackup(log::NoteBackup {
         backup: None,

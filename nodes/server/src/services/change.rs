@@ -127,28 +127,6 @@ impl Changes {
         Ok(change)
     }
 
-    /// Nodes of earlier releases would drop a stored review's timeline.
-    fn storable(&self, mut record: ChangeRecord) -> ChangeRecord {
-        let is_known =
-            self.0.replica.read(State::feature_level) >= featureops_state::changes::INTENT_LEVEL;
-        let review = record
-            .request
-            .as_mut()
-            .and_then(|request| request.review.as_mut());
-        if let Some(review) = review.filter(|_| !is_known) {
-            let timeline = std::mem::take(&mut review.timeline);
-            let steps = timeline.iter().filter(|step| step.time.is_some());
-            review.warnings.extend(steps.map(|step| {
-                format!(
-                    "On {}: {}.",
-                    featureops_text::words::time(step.time.as_ref()),
-                    step.title
-                )
-            }));
-        }
-        record
-    }
-
     async fn write(
         &self,
         from: &Sent,
@@ -246,7 +224,7 @@ impl ChangeService for Changes {
         };
 
         let command = Command::SubmitChange(log::SubmitChange {
-            record: Some(self.storable(record)),
+            record: Some(record),
             etag: request.etag,
         });
 
@@ -287,7 +265,7 @@ impl ChangeService for Changes {
         };
 
         let command = Command::SubmitChange(log::SubmitChange {
-            record: Some(self.storable(changes::prepare(&caller, change).await?)),
+            record: Some(changes::prepare(&caller, change).await?),
             etag,
         });
 

@@ -7,13 +7,12 @@ use featureops_cluster::is_clock_jump;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
+use featureops_proto::log::ConfirmTime;
 use featureops_proto::log::entry::Command;
-use featureops_proto::log::{ConfirmTime, Entry, Tick};
 use featureops_proto::v1::{ClockStatus, ConfirmTimeRequest, GetClockRequest, principal};
 use featureops_proto::{ErrorCode, timestamp, unix_ms};
 use featureops_serving::host::Host;
 use featureops_state::State;
-use prost::Message as _;
 use tonic::{Request, Response};
 
 /// Wide enough for a plain date in any time zone.
@@ -66,32 +65,9 @@ impl ClockService for Clocks {
         if !is_clock_jump(cluster_ms, now_ms) {
             return Ok(status(cluster_ms, now_ms));
         }
-        if host.replica.read(State::guards_operator_mistakes) {
-            let command = Command::ConfirmTime(ConfirmTime { now_ms });
-            let write = Write::new(&from, &request.request_id, request.validate_only, command);
-            return host
-                .write(write, |state, _| Some(status(state.log_time_ms(), now_ms)))
-                .await;
-        }
-
-        // Older feature levels have only the leader's tick, which is audited without the operator's name.
-        if !request.validate_only {
-            let command = Some(Command::Tick(Tick {
-                now_ms,
-                after_restart: true,
-            }));
-
-            host.replica
-                .propose_here(
-                    Entry {
-                        command,
-                        ..Entry::default()
-                    }
-                    .encode_to_vec(),
-                )
-                .await?;
-        }
-
-        Ok(status(now_ms, now_ms))
+        let command = Command::ConfirmTime(ConfirmTime { now_ms });
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
+        host.write(write, |state, _| Some(status(state.log_time_ms(), now_ms)))
+            .await
     }
 }

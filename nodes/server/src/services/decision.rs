@@ -9,11 +9,10 @@ use featureops_core::access::grant::granted;
 use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
 use featureops_core::refusal::Hinted as _;
-pub use featureops_core::request::named_decision;
-use featureops_core::request::{Reply, name, text};
+use featureops_core::request::{Reply, name, named_decision, text};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, refusal};
-use featureops_decision::policy::promotion;
+use featureops_decision::policies::promotion;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{
@@ -52,7 +51,7 @@ impl Decisions {
         let Ok(name) = Name::parse(&proposal.experiment, Collection::Experiments) else {
             return Ok(());
         };
-        featureops_automation::internal::freshen(&self.0.automation, name.environment, name.id)
+        featureops_automation::results::freshen(&self.0.automation, name.environment, name.id)
             .await;
         let objection = self
             .0

@@ -10,7 +10,7 @@ use self::document::taken_in;
 use featureops_api::rpc::environment_service_server::EnvironmentService;
 use featureops_core::access::grant;
 use featureops_core::access::grant::granted;
-pub use featureops_core::definition::environment as definition;
+use featureops_core::definition::environment as definition;
 use featureops_core::limits::{DOCUMENT_OBJECTS_MAX, EXPORT_BYTES_MAX};
 use featureops_core::page::Page;
 use featureops_core::publish::publisher::{READ_MAX, read_pages};
@@ -51,8 +51,9 @@ const EVALUATORS: &str = "$evaluators";
 pub struct Environments(pub Arc<Host>);
 
 fn signs_of_use(state: &State, environment: &str) -> DeleteEnvironmentResponse {
+    use featureops_proto::internal::units::DAY_MS;
     use featureops_proto::v1::token::Role::{Browser, Evaluate, Relay};
-    use featureops_state::learning::{DAY_MS, TRAFFIC};
+    use featureops_state::learning::TRAFFIC;
     let hours = state.aggregates(&TRAFFIC, &[environment], state.log_time_ms() - DAY_MS);
     let mut tokens = state.tokens("", usize::MAX);
     tokens.retain(|token| {

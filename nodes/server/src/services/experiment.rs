@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_api::rpc::experiment_service_server::ExperimentService;
+use featureops_automation::insights::hygiene::add_to_result;
 use featureops_automation::insights::{hygiene, obstacles, status};
-use featureops_automation::internal::{add_to_result, freshen};
 use featureops_automation::memory::losses;
-pub use featureops_core::definition::experiment as definition;
+use featureops_automation::results::freshen;
+use featureops_core::definition::experiment as definition;
 use featureops_core::gather::{Gathered, Wait, gather};
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required};
@@ -62,15 +63,7 @@ impl Experiments {
         if experiment.external.is_some() {
             return Ok(experiment);
         }
-        featureops_automation::bandits::prepare(&self.0, &environment, &mut experiment).await?;
-
-        // Older members cannot read the algorithm, and `--autopilot` must keep working while a cluster is upgraded.
-        if self.0.replica.read(State::feature_level) < featureops_state::AUTOPILOT_LEVEL {
-            experiment.bandit.take_if(|bandit| {
-                bandit.algorithm() == featureops_proto::v1::bandit_settings::Algorithm::Balanced
-            });
-        }
-
+        featureops_automation::bandits::prepare(&self.0, &environment, &mut experiment).await;
         Ok(experiment)
     }
 

@@ -4,13 +4,12 @@ use std::sync::Arc;
 
 use featureops_api::rpc::flag_service_server::FlagService;
 use featureops_core::access::grant::{Grant, granted};
-pub use featureops_core::definition::{clear_maps, flag as definition, merge, without_log};
+use featureops_core::definition::{flag as definition, merge};
 use featureops_core::page::Page;
 use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, refusal};
-use featureops_proto::internal::levels;
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
 use featureops_proto::v1::{
     ArchiveFlagRequest, Environment, Flag, GetFlagRequest, ListFlagVersionsRequest,
@@ -206,21 +205,16 @@ impl Flags {
                 etag.clone_from(&held.etag);
             }
             flag = merge(held.clone(), flag, &mask.paths)?;
-            if self.0.replica.read(State::feature_level) >= levels::EXACT_UNDO {
-                featureops_core::definition::keep_meaning(&mut flag, &held, &mask.paths);
-            }
-        } else if self.0.replica.read(State::feature_level) >= levels::EXACT_UNDO
-            && let Some(held) = self
-                .0
-                .replica
-                .read(|state| state.flag(name.environment, name.id))
+            featureops_core::definition::keep_meaning(&mut flag, &held, &mask.paths);
+        } else if let Some(held) = self
+            .0
+            .replica
+            .read(|state| state.flag(name.environment, name.id))
         {
             featureops_core::definition::keep_meaning_of_whole(&mut flag, &held);
         }
 
         let mut flag = definition(flag);
-        flag.float_variants &=
-            self.0.replica.read(State::feature_level) >= featureops_state::changes::STRICT_LEVEL;
         if let Some(held) = self
             .0
             .replica

@@ -11,7 +11,6 @@ use featureops_proto::v1::list_flag_matches_request::Order;
 use featureops_proto::v1::list_flag_matches_response::Summary;
 use featureops_proto::v1::{FlagUsage, ListFlagMatchesRequest, ListFlagMatchesResponse};
 use featureops_state::State;
-use featureops_state::learning::USAGE;
 use featureops_text::format::key_of;
 use tonic::Status;
 
@@ -172,18 +171,16 @@ fn summaries<'a>(
     let hidden_clients = read::hidden_clients(state, environment);
     let summary = |key: &str| {
         let row = inbox::row(state, visible, key.to_owned());
-
-        // Below its feature level, zeros would be mistaken for counts.
-        let usage = (state.feature_level() >= USAGE.level).then(|| FlagUsage {
+        let usage = FlagUsage {
             hidden_clients,
             days: Vec::new(),
             ..read::flag_usage(state, environment, key, USAGE_DAYS)
-        });
+        };
 
         Summary {
             statuses: row.statuses,
             served: row.served,
-            usage,
+            usage: Some(usage),
         }
     };
 

@@ -6,7 +6,7 @@ use featureops_api::rpc::guardrail_service_server::GuardrailService;
 use featureops_automation::guard::{defaults, health, status};
 use featureops_automation::webhooks::template;
 use featureops_core::access::grant::{check, granted};
-pub use featureops_core::definition::guard as definition;
+use featureops_core::definition::guard as definition;
 use featureops_core::page::Page;
 use featureops_core::replication::freshness;
 use featureops_core::request::{Reply, required};
@@ -20,10 +20,9 @@ use featureops_proto::v1::{
     ListGuardsResponse, SetExperimentGuardRequest, SetGuardRequest, SetGuardSettingsRequest,
 };
 use featureops_serving::host::Host;
-use featureops_state::guards::rules::is_extended;
-use featureops_state::guards::{EVIDENCE_LEVEL, settings};
+use featureops_state::State;
+use featureops_state::guards::settings;
 use featureops_state::store::{ABSENT, delete_record, parse_record_name, put_record};
-use featureops_state::{State, rollouts};
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
@@ -97,8 +96,6 @@ impl GuardrailService for Guardrails {
         let (from, request) = sent(request);
         let environment = super::parent(&request.parent)?;
         let given = required(request.settings, "settings")?;
-        self.0
-            .require_level(rollouts::LEVEL, "an environment's guardrail settings need")?;
         Box::pin(freshness::publish(&self.0)).await.ok();
         let stored = self
             .0
@@ -132,8 +129,6 @@ impl GuardrailService for Guardrails {
         }
 
         if given.on_harm != 0 {
-            self.0
-                .require_level(rollouts::COURSE_LEVEL, "a default for rollbacks needs")?;
             let known = featureops_proto::v1::OnHarm::try_from(given.on_harm);
             value.on_harm = known
                 .map_err(|_| {
@@ -143,8 +138,6 @@ impl GuardrailService for Guardrails {
         }
 
         if let Some(stages) = given.default_stages {
-            let level = featureops_proto::internal::levels::DEFAULT_ROLLOUT_STAGES;
-            self.0.require_level(level, "default stages need")?;
             value.default_stages = Some(stages).filter(|all| !all.stages.is_empty());
         }
 
@@ -177,11 +170,6 @@ impl GuardrailService for Guardrails {
             "guard.name",
         )?;
 
-        self.0.require_level(
-            rollouts::LEVEL,
-            "an experiment's guardrails on telemetry need",
-        )?;
-
         guard.rules = self
             .0
             .replica
@@ -201,15 +189,6 @@ impl GuardrailService for Guardrails {
         let name = guard.name.clone();
         let (environment, flag) = parse(&name)?;
         check(from.grant.as_ref(), environment, flag)?;
-        if guard.rules.iter().any(is_extended) {
-            self.0
-                .require_level(EVIDENCE_LEVEL, "this guardrail's options need")?;
-        }
-
-        if guard.rules.iter().any(settings::needs_level) {
-            self.0
-                .require_level(rollouts::LEVEL, "guardrails by route or on a query need")?;
-        }
 
         // A metric that was just defined on another node decides the source.
         Box::pin(freshness::publish(&self.0)).await.ok();

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use featureops_api::rpc::history_service_server::HistoryService;
 use featureops_automation::history::{OwnEvents, Question, unavailable};
-use featureops_automation::internal::{add_to_query, is_plain};
+use featureops_automation::insights::query::{add_to_query, is_plain};
 use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::ingest::validation::detail;
@@ -18,6 +18,7 @@ use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::{Write, offload, refusal};
 use featureops_history::source::Progress;
 use featureops_history::sql::Dialect;
+use featureops_proto::internal::backoff::Backoff;
 use featureops_proto::v1::query_experiment_request::Dialect as Asked;
 use featureops_proto::v1::{
     CheckHistoryRequest, ExportUsersRequest, ExportUsersResponse, FlushHistoryRequest,
@@ -30,7 +31,7 @@ use featureops_serving::history::{self, clickhouse};
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::consequences::NameKind;
-use featureops_state::history::{CHECK_LEVEL, HISTORY};
+use featureops_state::history::HISTORY;
 use featureops_state::store::{CLUSTER, put_record};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -218,10 +219,9 @@ async fn make_room_for_evaluations(host: &Host, progress: &Progress) -> std::con
             .sum::<u64>()
     };
     let before = evaluations();
-    let mut pause = Duration::from_millis(2);
+    let mut backoff = Backoff::new(Duration::from_millis(2), PROGRESS_INTERVAL);
     while evaluations() == before {
-        tokio::time::sleep(pause).await;
-        pause = PROGRESS_INTERVAL.min(pause * 2);
+        tokio::time::sleep(backoff.next_wait()).await;
     }
     progress.leaves_core_free.store(true, Relaxed);
     std::future::pending().await
@@ -323,13 +323,6 @@ impl HistoryService for Histories {
                 .map_err(|fix| refusal::invalid("clickhouse_url", "", fix))?;
         }
 
-        if !settings.no_keep.is_empty() && host.replica.read(State::feature_level) < CHECK_LEVEL {
-            return Err(unavailable(
-                "leaving out a number needs feature level 6; upgrade the cluster first",
-            )
-            .hint(refusal::UPGRADE_HINT));
-        }
-
         if let Some(name) = settings
             .no_keep
             .iter()
@@ -345,7 +338,7 @@ impl HistoryService for Histories {
         let old = host.replica.read(State::history_settings);
         if !settings.url.is_empty() && (settings.url != old.url || settings.enabled && !old.enabled)
         {
-            Box::pin(history::internal::prove(
+            Box::pin(history::probe::prove(
                 host,
                 &settings.url,
                 request.validate_only,
@@ -366,7 +359,7 @@ impl HistoryService for Histories {
     }
 
     async fn check_history(&self, request: Request<CheckHistoryRequest>) -> Reply<History> {
-        history::internal::check(&self.0, request.get_ref().give_up).await?;
+        history::check::request(&self.0, request.get_ref().give_up).await?;
         self.status().await
     }
 

@@ -67,7 +67,7 @@ impl ImpactService for Impacts {
         let wait = extensions.get::<Wait>().copied().unwrap_or(Wait::Long);
         let gathered = gather(&self.0, question, wait).await;
         super::report(&self.0, move |host| {
-            let mut assessment = impact::assess_gathered(
+            let mut assessment = impact::assess(
                 host,
                 &host.history,
                 &gathered,

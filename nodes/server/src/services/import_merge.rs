@@ -124,9 +124,7 @@ impl Merge {
         earlier
             .retain(|_, known| 2 * known.intersection(&keys).count() > known.len().min(keys.len()));
         self.similar_projects = earlier.into_keys().cloned().collect();
-        if state.feature_level() >= featureops_state::changes::INTENT_LEVEL
-            && !self.source.is_empty()
-        {
+        if !self.source.is_empty() {
             let new_name = || new_key.map(|key| format!("{UNNAMED_PROJECT}{key}"));
             self.inferred_project = self
                 .similar_projects

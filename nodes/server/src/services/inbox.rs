@@ -232,6 +232,7 @@ pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox 
         let in_incidents = collector.add_incidents();
         collector.add_under_way(&entries, &in_incidents, me);
         collector.add_flags();
+        collector.add_lost_guardrails();
         collector.add_failed_schedules();
         collector.add_ended_changes(me);
         collector.add_proposals();
@@ -382,6 +383,26 @@ impl Collector<'_> {
             .stored::<ChangeRecord>(self.environment, key_of(&request.name))
             .and_then(|stored| stored.value.request?.author)
             .is_some_and(|author| (author.kind, &author.id) == (me.kind, &me.id))
+    }
+
+    fn add_lost_guardrails(&mut self) {
+        let Some(upgrade) = self.state.recent_upgrade() else {
+            return;
+        };
+        let visible = Name::format(self.environment, Collection::Flags, self.prefix);
+        for name in self.state.lost_guardrails() {
+            if name.starts_with(&visible) {
+                let flag = key_of(&name);
+                self.items.push(Item {
+                    kind: Kind::LostGuardrails.into(),
+                    summary: format!("{flag} has lost its guardrails"),
+                    detail: "Set them again. An earlier version stored them incompletely, and never watched them.".to_owned(),
+                    time: timestamp_if_set(upgrade.time_ms),
+                    name,
+                    ..Item::default()
+                });
+            }
+        }
     }
 
     /// Adds each flag's waiting edit and removal.

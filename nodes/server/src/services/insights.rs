@@ -13,7 +13,7 @@ use featureops_analysis::live::Question;
 use featureops_api::rpc::insights_server::Insights;
 use featureops_automation::insights::draft::check;
 use featureops_automation::insights::{Material, Print, hygiene, inside, obstacles, question};
-use featureops_automation::internal::{freshen, refresh_for_analysis};
+use featureops_automation::results::{freshen, refresh_for_analysis};
 use featureops_core::limits::WATCHES_MAX;
 use featureops_core::refusal;
 use featureops_core::replication::freshness;

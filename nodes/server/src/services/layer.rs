@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use featureops_api::rpc::layer_service_server::LayerService;
 use featureops_core::Write;
-pub use featureops_core::definition::{holdout as holdout_definition, layer as definition};
+use featureops_core::definition::{holdout as holdout_definition, layer as definition};
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::sent;

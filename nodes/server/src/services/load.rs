@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use featureops_api::rpc::load_service_server::LoadService;
 use featureops_automation::history::unavailable;
-use featureops_automation::internal::load_warnings;
+use featureops_automation::results::load_warnings;
 use featureops_core::ingest::ids::{keyed_content, keyed_id};
 use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::ingest::validation::KEY_BYTES_MAX;
@@ -27,7 +27,6 @@ use featureops_serving::history;
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::history::HISTORY;
-use featureops_state::loads::{LEVEL, TABLES_LEVEL};
 use tonic::{Request, Response, Status};
 
 use crate::services::environment;
@@ -44,11 +43,6 @@ const EARLY_MS: i64 = 5 * 60_000;
 pub(crate) struct Loads(pub Arc<Host>);
 
 fn check_history(state: &State) -> Result<(), Status> {
-    if state.feature_level() < LEVEL {
-        return Err(unavailable(
-            "loads need feature level 6; see 'featureops upgrade plan'",
-        ));
-    }
     if !state.records_history() {
         return Err(unavailable(
             "loads need the event history, which is off; turn it on with 'featureops history set --on'",
@@ -151,7 +145,7 @@ impl LoadService for Loads {
                     .map(|stored_rows| merged(stored_rows.value))
                     .collect(),
                 unit_attributes: unit_attributes.filter(|name| !name.is_empty()).collect(),
-                records_tables: state.feature_level() >= TABLES_LEVEL,
+                records_tables: true,
                 experiments: experiments.into_iter().filter_map(external).collect(),
                 kept_attributes: DEFAULT_KEEP
                     .iter()

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::metric_service_server::MetricService;
-pub use featureops_core::definition::metric as definition;
+use featureops_core::definition::metric as definition;
 use featureops_core::ingest::fixed_point::DECIMAL_SCALE_MAX;
 use featureops_core::page::Page;
 use featureops_core::refusal::Hinted as _;
@@ -16,7 +16,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, id_of};
 use featureops_serving::host::Host;
-use featureops_state::{LONG_WINDOW_LEVEL, State, has_long_window};
+use featureops_state::{State, has_long_window};
 use tonic::{Request, Response, Status};
 
 use crate::services::{get, written};
@@ -91,8 +91,7 @@ impl MetricService for Metrics {
 fn check_retention(state: &State, metric: &Metric) -> Result<(), Status> {
     const MONTH_DAYS: u64 = 30;
 
-    // Below that level, the state machine refuses the window and names the level.
-    if !has_long_window(metric) || state.feature_level() < LONG_WINDOW_LEVEL {
+    if !has_long_window(metric) {
         return Ok(());
     }
 

@@ -60,15 +60,11 @@ use std::sync::Arc;
 
 use featureops_core::access::grant::granted;
 use featureops_core::refusal;
-use featureops_core::request::Reply;
-pub use featureops_core::request::{environment, name, position, request_id, required, text};
-pub use featureops_core::streaming::{Streamed, until_drain, until_end};
-pub use featureops_core::{page, sent};
+use featureops_core::request::{Reply, environment, name};
 use featureops_proto::log::Done;
 use featureops_proto::v1::{Principal, principal};
 use featureops_proto::{Collection, ErrorCode, Name, environment_of};
 use featureops_serving::host::Host;
-pub use featureops_serving::services::{evaluation, facts, tracking};
 use featureops_state::State;
 use featureops_state::store::{CLUSTER, Resource, parse_record_name};
 use tonic::{Request, Response, Status};

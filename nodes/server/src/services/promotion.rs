@@ -86,10 +86,7 @@ impl Promotion {
             }
             if replaces || state.segment(to, &segment).is_none() {
                 let pin = state.members_pin(from, &segment);
-                let can_copy =
-                    replaces || state.feature_level() >= featureops_state::changes::STRICT_LEVEL;
-                self.segments
-                    .extend(can_copy.then_some(log::PromotedSegment { segment, pin }));
+                self.segments.push(log::PromotedSegment { segment, pin });
             } else {
                 self.differing_segments.push(segment);
             }

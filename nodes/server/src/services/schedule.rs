@@ -5,15 +5,13 @@ use std::sync::Arc;
 use featureops_api::rpc::schedule_service_server::ScheduleService;
 use featureops_core::access::caller;
 use featureops_core::access::grant::granted;
-pub use featureops_core::definition::changed;
-use featureops_core::definition::flag as definition;
+use featureops_core::definition::{changed, flag as definition};
 use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::targeting::timeline::{LACKS_RIGHTS, Timeline};
 use featureops_core::{Write, refusal};
-use featureops_proto::internal::levels;
 use featureops_proto::log::{self, Refusal, entry, reply};
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{
@@ -62,21 +60,16 @@ impl ScheduleService for Schedules {
 
         if let Some(Action::Change(change)) = &mut schedule.action {
             let written = change.flag.take().unwrap_or_default();
-            let is_known = self.0.replica.read(State::feature_level)
-                >= featureops_state::changes::STRICT_LEVEL;
-            let float_variants = written.float_variants && is_known;
             change.flag = Some(Flag {
                 name: flag,
-                float_variants,
                 ..definition(written)
             });
 
             let is_of_plan = featureops_text::format::key_of(&schedule.name)
                 .starts_with(featureops_automation::tasks::precondition::SCHEDULE_PREFIX);
             schedule.intent.take_if(|_| !is_of_plan);
-            let merges_lists = self.0.replica.read(State::feature_level) >= levels::MERGED_LISTS;
             change.base = match change.base.take() {
-                Some(base) if merges_lists && !base.name.is_empty() => Some(Flag {
+                Some(base) if !base.name.is_empty() => Some(Flag {
                     flag_version: base.flag_version,
                     ..definition(base)
                 }),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_api::rpc::segment_service_server::SegmentService;
-pub use featureops_core::definition::segment as definition;
+use featureops_core::definition::segment as definition;
 use featureops_core::page::Page;
 use featureops_core::publish::view::View;
 use featureops_core::request::{Reply, name, required};
@@ -125,10 +125,9 @@ impl SegmentService for Segments {
         let key = self.0.unit_key()?;
         let mut change = hashed(key, &request)?;
         let from = from.with(&change);
-        if let Some(client_key) = self.0.publisher.load().registry.intake().client_key(key) {
-            let added = request.add.iter();
-            change.client_hashes = added.map(|id| client_key.hash(id.as_bytes())).collect();
-        }
+        let client_key = key.client_key();
+        let added = request.add.iter();
+        change.client_hashes = added.map(|id| client_key.hash(id.as_bytes())).collect();
 
         let command = entry::Command::UpdateSegmentUnits(change);
         let write = Write::new(&from, &request.request_id, request.validate_only, command);

@@ -61,9 +61,6 @@ impl TelemetryService for Telemetries {
         }
         if settings.trace_memory_mib == 0 {
             settings.trace_memory_mib = current.trace_memory_mib;
-        } else {
-            let level = featureops_proto::internal::levels::TELEMETRY_AT_SCALE;
-            self.0.require_level(level, "the memory for traces needs")?;
         }
         settings.segment_attributes.sort();
         settings.segment_attributes.dedup();

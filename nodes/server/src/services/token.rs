@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use featureops_api::rpc::token_service_server::TokenService;
 use featureops_core::access::{reports, secret};
-pub use featureops_core::definition::token as definition;
+use featureops_core::definition::token as definition;
 use featureops_core::page::Page;
 use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, required};
@@ -118,13 +118,6 @@ impl TokenService for Tokens {
         let (from, request) = sent(request);
         let token = definition(required(request.token, "token")?);
         let id = id_of(&token.name)?.to_owned();
-        if self.0.replica.read(State::feature_level) < featureops_state::changes::STRICT_LEVEL {
-            return Err(Status::failed_precondition(
-                "changing a token needs feature level 6; upgrade the cluster first",
-            )
-            .hint(refusal::UPGRADE_HINT));
-        }
-
         let command = entry::Command::CreateToken(log::CreateToken {
             token: Some(token),
             ..log::CreateToken::default()
@@ -200,20 +193,12 @@ impl TokenService for Tokens {
         let token = self.0.replica.read(|state| state.token(&id));
         let key_ids = token.as_ref().map(key_ids).unwrap_or_default();
         let revoke = log::RevokeToken { name: request.name };
-        let disable = request.disable_authentication;
-        let command =
-            self.0
-                .replica
-                .read(|state| match (state.guards_operator_mistakes(), disable) {
-                    (true, true) => Ok(entry::Command::RevokeLastToken(revoke)),
-                    (true, false) => Ok(entry::Command::RevokeToken(revoke)),
-                    // The state machine must replay old logs unchanged, so at their level the check is made here.
-                    (false, _) => state
-                        .check_revocation(&revoke.name, disable)
-                        .map(|()| entry::Command::RevokeToken(revoke)),
-                });
+        let command = if request.disable_authentication {
+            entry::Command::RevokeLastToken(revoke)
+        } else {
+            entry::Command::RevokeToken(revoke)
+        };
 
-        let command = command.map_err(|error| refusal::refused(&error))?;
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
             .write(write, |state, _| {

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::uplift_service_server::UpliftService;
-use featureops_automation::internal::freshen;
 use featureops_automation::learning::advice;
 use featureops_automation::learning::uplift::Plan;
+use featureops_automation::results::freshen;
 use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, name};
 use featureops_core::sent::sent;

@@ -28,19 +28,16 @@ pub(super) fn visible_prefix<T>(request: &Request<T>) -> String {
         .unwrap_or_default()
 }
 
-impl Usages {
-    /// The number of days to report. Below the feature level, zeros would be mistaken for counts.
-    fn days(&self, days: u32) -> Result<i64, Status> {
-        self.0.require_level(USAGE.level, "usage is counted from")?;
-        match i64::from(days) {
-            0 => Ok(read::DEFAULT_DAYS),
-            days if days <= USAGE.periods => Ok(days),
-            _ => Err(refusal::invalid(
-                "days",
-                days,
-                format!("usage is kept for {} days", USAGE.periods),
-            )),
-        }
+/// The number of days to report.
+fn days(asked: u32) -> Result<i64, Status> {
+    match i64::from(asked) {
+        0 => Ok(read::DEFAULT_DAYS),
+        days if days <= USAGE.periods => Ok(days),
+        _ => Err(refusal::invalid(
+            "days",
+            asked,
+            format!("usage is kept for {} days", USAGE.periods),
+        )),
     }
 }
 
@@ -49,7 +46,7 @@ impl UsageService for Usages {
     async fn get_flag_usage(&self, request: Request<GetFlagUsageRequest>) -> Reply<FlagUsage> {
         let request = request.into_inner();
         let name = name(&request.name, Collection::Flags, "name")?;
-        let days = self.days(request.days)?;
+        let days = days(request.days)?;
         usage::flush(&self.0).await;
         self.0.replica.read(|state| {
             state
@@ -82,7 +79,7 @@ impl UsageService for Usages {
     ) -> Reply<ListFlagUsageResponse> {
         let prefix = visible_prefix(&request);
         let request = request.into_inner();
-        let days = self.days(request.days)?;
+        let days = days(request.days)?;
         let is_first = request.page_token.is_empty();
         if is_first {
             usage::flush(&self.0).await;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use featureops_automation::internal::freshen;
+use featureops_automation::results::freshen;
 use featureops_core::access::grant::Grant;
 use featureops_core::refusal;
 use featureops_core::streaming::{Streamed, until_end};

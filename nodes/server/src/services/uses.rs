@@ -151,7 +151,6 @@ pub(super) fn list_applications(
     grant: Option<&Grant>,
     request: &ListApplicationsRequest,
 ) -> Result<ListApplicationsResponse, Status> {
-    host.require_level(uses::LEVEL, "the list of applications needs")?;
     let audience = Audience {
         grant,
         environment: asked_environment(host, grant, &request.parent)?,

@@ -14,7 +14,6 @@ use featureops_core::refusal::Hinted as _;
 use featureops_core::request::Reply;
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal, request, store};
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry;
 use featureops_proto::v1::webhook::Format;
 use featureops_proto::v1::{
@@ -68,21 +67,7 @@ pub(super) fn check_url(text: &str) -> Result<(), Status> {
     Ok(())
 }
 
-fn check_request(host: &Host, given: &Webhook) -> Result<(), Status> {
-    let has_template = !given.body_template.is_empty();
-    if (has_template || !given.headers.is_empty())
-        && host.replica.read(State::feature_level) < levels::WEBHOOK_TEMPLATES
-    {
-        return Err(Status::failed_precondition(
-            "headers and body templates need feature level 5; upgrade the cluster first",
-        )
-        .hint(refusal::UPGRADE_HINT));
-    }
-
-    if given.events.iter().any(|filter| filter == CHANGE_FLAG) {
-        host.require_level(levels::CHANGES_TOLD, "the event change.flag needs")?;
-    }
-
+fn check_request(given: &Webhook) -> Result<(), Status> {
     if !given.console_url.is_empty() {
         let is_plain = |url: Url| {
             matches!(url.scheme(), "http" | "https")
@@ -98,13 +83,9 @@ fn check_request(host: &Host, given: &Webhook) -> Result<(), Status> {
                 "must be an address such as https://flags.example.com",
             ));
         }
-
-        host.require_level(
-            featureops_state::rollouts::LEVEL,
-            "links to the console need",
-        )?;
     }
 
+    let has_template = !given.body_template.is_empty();
     if has_template && given.format() == Format::Slack {
         return Err(refusal::invalid(
             "body_template",
@@ -136,7 +117,7 @@ pub fn create_command(host: &Host, given: &Webhook) -> Result<entry::Command, St
     }
 
     check_url(&given.url)?;
-    check_request(host, given)?;
+    check_request(given)?;
     Format::try_from(given.format)
         .map_err(|_| refusal::invalid("format", given.format, "must be GENERIC or SLACK"))?;
     given

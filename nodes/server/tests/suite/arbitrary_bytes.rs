@@ -2,14 +2,15 @@
 //! OFREP or the webhook, or as a selector, page token or entity tag, is parsed or rejected.
 
 use axum::http::{HeaderMap, HeaderValue, header};
+use featureops_core::ingest::events::Envelope;
+use featureops_core::ingest::validation::Door;
+use featureops_core::page::Page;
+use featureops_core::publish::publisher::Published;
 use featureops_evaluation::{Key, UnitKey};
 use featureops_proto::v1::{Arm, Experiment, Exposure, FactBatch, Metric, Outcome, experiment};
-use featureops_server::fronts::ofrep::{context, has};
-use featureops_server::fronts::selector::Selector;
-use featureops_server::ingest::validation::Door;
-use featureops_server::ingest::webhook;
-use featureops_server::publish::publisher::Published;
-use featureops_server::services::page::Page;
+use featureops_serving::alarms::webhook;
+use featureops_serving::fronts::ofrep::{context, has};
+use featureops_serving::fronts::selector::Selector;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -84,7 +85,7 @@ fn admit(bytes: &[u8]) {
         now_ms: 1_800_000_000_000,
     };
 
-    if let Ok(admitted) = validator.admit(&batch) {
+    if let Ok(admitted) = validator.admit_events(&batch, &Envelope::default()) {
         let events = batch.exposures.len() + batch.outcomes.len();
         assert_eq!(
             admitted.exposures.len() + admitted.outcomes.len() + admitted.door.len(),

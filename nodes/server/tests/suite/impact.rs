@@ -3,7 +3,7 @@
 use featureops_api::rpc::evaluation_service_server::EvaluationService;
 use featureops_api::rpc::impact_service_client::ImpactServiceClient;
 use featureops_proto::v1::{self, AssessImpactRequest, ImpactAssessment};
-use featureops_server::services::evaluation::Evaluations;
+use featureops_serving::services::evaluation::Evaluations;
 use featureops_text::rule::parse_rule;
 use tonic::{Code, Request, Status};
 

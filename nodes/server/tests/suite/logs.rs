@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use featureops_actors::guard::{self, FlagKey, Watch};
+use featureops_actors::guard::{self, Watch};
+use featureops_actors::supervisor::FlagKey;
 use featureops_automation::memory;
 use featureops_cluster::Environment;
 use featureops_cluster::environment::{BlockingThreads, BoxFuture, Compute};
@@ -187,8 +188,6 @@ async fn a_missing_prior_logs_once_why_the_memory_was_not_built() {
 
     let prior = memory::prior(automation, "test", &bandit);
     assert!(CRASHES.scope(true, prior).await.is_none());
-    let arm_priors = memory::arm_priors(automation, "test", &bandit);
-    assert!(CRASHES.scope(true, arm_priors).await.is_empty());
 
     let lines = log.lines_with("a bandit gets no prior");
     assert_eq!(lines.len(), 1, "{lines:?}");

@@ -10,7 +10,7 @@ use featureops_api::rpc::schedule_service_client::ScheduleServiceClient;
 use featureops_cluster::{Environment, Fold};
 use featureops_proto::v1::{self, Flag, schedule};
 use featureops_server::backup::file::Draft;
-use featureops_server::backup::restore::{Order, restore};
+use featureops_server::backup::restore::{Options, Order, restore};
 use featureops_state::State;
 use prost::Message as _;
 use prost_reflect::{
@@ -343,7 +343,7 @@ async fn assert_survives_backup_and_restart(fixture: Fixture, flag: &str) {
 
     let mut client = BackupServiceClient::new(fixture.channel.clone());
     let mut frames = client.stream_backup(request).await.unwrap().into_inner();
-    let mut draft = Draft::begin(&file).unwrap();
+    let mut draft = Draft::begin(&file, None).unwrap();
     while let Some(frame) = frames.message().await.unwrap() {
         draft.add(&frame).unwrap();
     }
@@ -356,9 +356,14 @@ async fn assert_survives_backup_and_restart(fixture: Fixture, flag: &str) {
         unit_key: None,
     };
 
-    restore(&Environment::production(folder), order)
-        .await
-        .unwrap();
+    restore(
+        &Environment::production(folder),
+        order,
+        None,
+        Options::default(),
+    )
+    .await
+    .unwrap();
 
     let replica = fixture.node.host().replica.clone();
     let position = replica.read(State::position);

@@ -233,7 +233,7 @@ async fn a_backup_is_noted_once_and_the_doctor_knows_of_it() {
 
 #[tokio::test]
 async fn a_level_is_raised_by_what_the_members_say() {
-    let fixture = Fixture::start_set(|config| config.feature_level_max = Some(1)).await;
+    let fixture = Fixture::start_set(|config| config.feature_level_max = Some(10)).await;
     let mut client = UpgradeServiceClient::new(fixture.channel.clone());
     let plan = client
         .get_upgrade_plan(GetUpgradePlanRequest {})
@@ -247,16 +247,16 @@ async fn a_level_is_raised_by_what_the_members_say() {
             plan.feature_level_max,
             plan.members.len()
         ),
-        (1, 1, 1)
+        (10, 10, 1)
     );
 
-    assert!(plan.steps.is_empty() && plan.levels.len() >= 2, "{plan:?}");
+    assert!(plan.steps[0].contains("feature_level_max"), "{plan:?}");
     let raise = |feature_level| RaiseLevelRequest {
         feature_level,
         ..RaiseLevelRequest::default()
     };
 
-    let refused = client.raise_level(raise(2)).await.unwrap_err();
+    let refused = client.raise_level(raise(FEATURE_LEVEL)).await.unwrap_err();
     assert_eq!(refused.code(), Code::FailedPrecondition);
     assert!(
         refused.message().contains("node 1 "),
@@ -268,29 +268,6 @@ async fn a_level_is_raised_by_what_the_members_say() {
         client.raise_level(raise(0)).await.unwrap_err().code(),
         Code::InvalidArgument
     );
-
-    let backup = BackupRecord {
-        position: 1,
-        sha256: vec![1; 32],
-        ..BackupRecord::default()
-    };
-
-    let early = RecordBackupRequest {
-        backup: Some(backup),
-        ..RecordBackupRequest::default()
-    };
-
-    let refused = BackupServiceClient::new(fixture.channel.clone())
-        .record_backup(early)
-        .await
-        .unwrap_err();
-
-    assert_eq!(
-        refused.get_details_error_info().unwrap().reason,
-        "FEATURE_LEVEL_TOO_LOW"
-    );
-
-    assert_eq!(refused.code(), Code::FailedPrecondition);
 
     // A new cluster of this build is at its highest level.
     let fixture = Fixture::start().await;
@@ -335,8 +312,8 @@ proptest! {
         let honest = bytes.len() as u32;
         for content in [bytes.clone(), framed(&bytes, honest), framed(&bytes, lie)] {
             std::fs::write(file.path(), content).unwrap();
-            prop_assert!(check(file.path(), &mut |_| Ok(())).is_err());
-            prop_assert!(peek(file.path()).is_err());
+            prop_assert!(check(file.path(), None, &mut |_| Ok(())).is_err());
+            prop_assert!(peek(file.path(), None).is_err());
         }
     }
 }

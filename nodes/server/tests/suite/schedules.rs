@@ -1,4 +1,4 @@
-//! Schedules on a real node: they run automatically, even after a restart, and rejections suggest a fix.
+//! Schedules on a real node: they run by the machine's clock, and rejections suggest a fix.
 
 use std::time::{Duration, SystemTime};
 
@@ -173,20 +173,6 @@ async fn a_change_runs_automatically_when_it_is_due() {
     );
 
     assert_eq!(variant(&fixture).await.as_deref(), Some("on"));
-    fixture.node.shutdown().await;
-}
-
-#[tokio::test]
-async fn a_node_that_was_away_does_what_is_overdue() {
-    let fixture = Fixture::start().await;
-    fixture.flags().set_flag(set(checkout())).await.unwrap();
-    let request = change("s", after(700), default("on"), "default_variant");
-    schedules(&fixture).create_schedule(request).await.unwrap();
-    let Fixture { node, folder, .. } = fixture;
-    node.shutdown().await;
-    tokio::time::sleep(Duration::from_millis(900)).await;
-    let fixture = Fixture::start_in(folder).await;
-    assert_eq!(over(&fixture, "s").await.state(), State::Done);
     fixture.node.shutdown().await;
 }
 

@@ -11,18 +11,19 @@ use featureops_api::rpc::model_service_client::ModelServiceClient;
 use featureops_api::rpc::stale_flag_service_client::StaleFlagServiceClient;
 use featureops_cluster::restore::{Beginning, found};
 use featureops_cluster::{Environment, Fold as _, PeerKey, PeerKeyStore as _};
+use featureops_core::replication::unit_key::{KeyFile, UnitKeyStore as _};
+use featureops_core::store::AggregateWriter;
 use featureops_evaluation::UnitKey;
 use featureops_learning::generate::{self, Pattern, SimulatedFlag};
 use featureops_learning::stale::FlagHistory;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self, Entry, reply};
 use featureops_proto::v1::stale_assessment::Category;
 use featureops_proto::v1::{self};
 use featureops_server::node::Node;
-use featureops_server::replication::unit_key::{KeyFile, UnitKeyStore as _};
-use featureops_server::store::AggregateWriter;
 use featureops_state::State;
-use featureops_state::learning::{DAY_MS, TRAFFIC, USAGE};
+use featureops_state::learning::{TRAFFIC, USAGE};
 use prost::Message as _;
 use tonic::transport::Channel;
 
@@ -100,7 +101,7 @@ async fn found_cluster(data: &Path, flags: &[SimulatedFlag], now_ms: i64) {
 
     let mut state = State::new();
     let mut apply = |command| {
-        let principal = Some(featureops_server::access::caller::named("human:test").unwrap());
+        let principal = Some(featureops_core::access::caller::named("human:test").unwrap());
         let entry = Entry {
             principal,
             command: Some(command),
@@ -124,7 +125,7 @@ async fn found_cluster(data: &Path, flags: &[SimulatedFlag], now_ms: i64) {
             id: 1,
             key: vec![1; 16],
         }),
-        feature_level: 4,
+        feature_level: featureops_state::FEATURE_LEVEL,
         ..Default::default()
     }));
 

@@ -7,7 +7,7 @@ use featureops_api::rpc::impact_service_client::ImpactServiceClient;
 use featureops_api::rpc::ledger_service_client::LedgerServiceClient;
 use featureops_api::rpc::usage_service_client::UsageServiceClient;
 use featureops_proto::v1;
-use featureops_server::services::evaluation::Evaluations;
+use featureops_serving::services::evaluation::Evaluations;
 use featureops_text::rule::parse_rule;
 use serde_json::json;
 use tonic::{Code, Request};

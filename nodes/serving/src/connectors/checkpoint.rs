@@ -15,8 +15,7 @@ use featureops_proto::log::{
 };
 use featureops_proto::timestamp;
 use featureops_proto::v1::Connector;
-use featureops_state::State;
-use featureops_state::store::{ABSENT, CLUSTER, Resource as _, etag_at, put_record, record_name};
+use featureops_state::store::{ABSENT, CLUSTER, etag_at, put_record, record_name};
 use prost::Message as _;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -113,17 +112,8 @@ impl Checkpoint {
             etag: self.etag.clone(),
         };
 
-        let command = if batches.is_empty() {
-            Command::PutRecord(put)
-        } else {
-            Command::IngestStream(IngestStream {
-                batches,
-                checkpoint: Some(put),
-            })
-        };
-
-        let entry = caller::entry(caller::system(self.id), command);
-        let proposed = Box::pin(self.host.replica.propose_here(entry.encode_to_vec())).await;
+        let entry = caller::entry(caller::system(self.id), command(self.id, put, batches));
+        let proposed = Box::pin(self.host.replica.propose_here(&entry)).await;
         let (position, answer) =
             proposed.map_err(|error| Status::from(error).message().to_owned())?;
         let ingested = match answer.result {
@@ -161,6 +151,21 @@ impl Checkpoint {
             status.healthy = true;
         })
         .await
+    }
+}
+
+/// The command that stores a checkpoint.
+///
+/// The Kafka reader's is always an event batch, even without events. A cluster that waits for its upgrade takes events
+/// but no records, and the reader must still claim its checkpoint and pass over records that count for nothing.
+fn command(id: &str, checkpoint: PutRecord, batches: Vec<Batch>) -> Command {
+    if id == Job::KafkaIn.id() {
+        Command::IngestStream(IngestStream {
+            batches,
+            checkpoint: Some(checkpoint),
+        })
+    } else {
+        Command::PutRecord(checkpoint)
     }
 }
 
@@ -224,9 +229,7 @@ fn log_claim_error(job: Job, error: &str, last_error: Option<&str>) {
 }
 
 fn may_run(host: &Host) -> bool {
-    host.replica.health().leads
-        && host.accepts_writes().is_ok()
-        && host.replica.read(State::feature_level) >= ConnectorCheckpoint::LEVEL
+    host.replica.health().leads && host.accepts_writes().is_ok()
 }
 
 async fn run_once(host: Arc<Host>, job: Job, mut checkpoint: Checkpoint) {
@@ -263,5 +266,28 @@ async fn deposed_or_reset(host: &Host, job: Job) {
         })
     {
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_kafka_reader_saves_its_checkpoint_as_an_event_batch() {
+        let without_events = |job: Job| command(job.id(), PutRecord::default(), Vec::new());
+
+        assert!(matches!(
+            without_events(Job::KafkaIn),
+            Command::IngestStream(_)
+        ));
+        assert!(matches!(
+            without_events(Job::KafkaOut),
+            Command::PutRecord(_)
+        ));
+        assert!(matches!(
+            without_events(Job::Warehouse),
+            Command::PutRecord(_)
+        ));
     }
 }

@@ -85,7 +85,6 @@ impl Connectors {
     }
 
     /// Tries the feature store, so that its health is known from the start.
-    #[doc(hidden)]
     pub async fn connect(&self) {
         if let Some(store) = &self.features {
             store.check_connection().await;
@@ -93,7 +92,6 @@ impl Connectors {
     }
 
     /// As [`Self::open`], but calls no server.
-    #[doc(hidden)]
     pub fn unconnected(settings: &Settings) -> Result<Self> {
         settings.kafka.check()?;
         check_id(&settings.kafka.environment)
@@ -111,7 +109,6 @@ impl Connectors {
     }
 
     /// A relay's only connection is that to its cluster.
-    #[doc(hidden)]
     #[must_use]
     pub fn of_relay(relay: Arc<Relay>) -> Self {
         Self {
@@ -184,8 +181,7 @@ fn job_status(state: &State, job: Job, settings: &Settings) -> Option<Connector>
         return Some(Connector {
             id: id.to_owned(),
             target: Some(job.target(settings)).filter(|target| !target.is_empty())?,
-            last_error: "not started; it needs feature level 4 and the same settings on the leader"
-                .to_owned(),
+            last_error: "not started; it needs the same settings on the leader".to_owned(),
             ..Connector::default()
         });
     };

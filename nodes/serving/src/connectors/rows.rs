@@ -8,13 +8,12 @@ use featureops_connectors::warehouse::Cell::{Integer, Number, Text, Time};
 use featureops_connectors::warehouse::{Table, date};
 use featureops_core::publish::registry::DECIMAL_SCALE_DEFAULT;
 use featureops_core::replication::replica::Replica;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{Batch, BatchReply, Entry, ExposureFact, Ingested, OutboxEntry};
 use featureops_proto::v1::{Decision, Experiment, ExperimentSummary, Verdict};
-use featureops_state::history::attribute_id;
+use featureops_state::apply::linking::attribute_id;
 use featureops_text::format::key_of;
 use featureops_text::json::Json;
 use prost::Message;
@@ -24,8 +23,6 @@ use crate::transport::stored_json;
 
 /// Paths and contents: one file per table and day of arrival.
 pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(String, Vec<u8>)>> {
-    // Below that level, an older node could lead next, and would erase nobody from `sign_ins` and `accounts`.
-    let has_links = replica.read(|state| state.feature_level() >= levels::EXPORTED_SIGN_INS);
     let mut files = Vec::new();
     for day in entries.chunk_by(|a, b| a.time_ms / DAY_MS == b.time_ms / DAY_MS) {
         let (Some(first), Some(last)) = (day.first(), day.last()) else {
@@ -33,7 +30,6 @@ pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(Str
         };
         let mut export = Export {
             replica,
-            has_links,
             tables: BTreeMap::new(),
             experiments: BTreeMap::new(),
             metrics: BTreeMap::new(),
@@ -58,7 +54,6 @@ pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(Str
 
 struct Export<'a> {
     replica: &'a Replica,
-    has_links: bool,
     tables: BTreeMap<&'static str, Table>,
     experiments: BTreeMap<u32, Experiment>,
     metrics: BTreeMap<u32, String>,
@@ -150,10 +145,8 @@ impl Export<'_> {
 
                 self.add_exposures(&applied);
                 self.add_outcomes(&applied);
-                if self.has_links {
-                    self.add_sign_ins(&applied);
-                    self.add_accounts(&applied);
-                }
+                self.add_sign_ins(&applied);
+                self.add_accounts(&applied);
             }
 
             first_index += (batch.exposures.len() + batch.outcomes.len() + batch.door.len()) as u64;

@@ -104,7 +104,7 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
             }
 
             batches.push(batch);
-            if let Some(mut selected) = host.guards.select_from(host, sent, Source::Kafka) {
+            if let Some(mut selected) = host.guards.select(host, sent, Source::Kafka) {
                 add_attributes(host, &mut selected, &sources, &messages);
                 guarded.push((batches.len() - 1, selected));
             }

@@ -7,21 +7,21 @@ macro_rules! flagd_service {
     ($service:ident { $($own_methods:tt)* }) => {
         flagd_service! {
             $service { $($own_methods)* }
-            resolve_boolean(ResolveBooleanRequest, as_boolean) -> ResolveBooleanResponse;
-            resolve_string(ResolveStringRequest, as_text) -> ResolveStringResponse;
-            resolve_float(ResolveFloatRequest, as_float) -> ResolveFloatResponse;
-            resolve_int(ResolveIntRequest, as_integer) -> ResolveIntResponse;
-            resolve_object(ResolveObjectRequest, as_object) -> ResolveObjectResponse;
+            resolve_boolean(ResolveBooleanRequest, super::values::as_boolean) -> ResolveBooleanResponse;
+            resolve_string(ResolveStringRequest, super::values::as_text) -> ResolveStringResponse;
+            resolve_float(ResolveFloatRequest, featureops_evaluation::as_float) -> ResolveFloatResponse;
+            resolve_int(ResolveIntRequest, featureops_evaluation::as_integer) -> ResolveIntResponse;
+            resolve_object(ResolveObjectRequest, super::values::as_object) -> ResolveObjectResponse;
         }
     };
-    ($service:ident { $($own_methods:tt)* } $($method:ident($request:ident, $read:ident) -> $response:ident;)+) => {
+    ($service:ident { $($own_methods:tt)* } $($method:ident($request:ident, $read:path) -> $response:ident;)+) => {
         #[tonic::async_trait]
         impl Service for $service {
             $($own_methods)*
 
             $(async fn $method(&self, request: Request<$request>) -> Result<Response<$response>, Status> {
                 let split = |asked: $request| (asked.flag_key, asked.context);
-                let resolved = super::ask_flagd(&self.0, request, split, super::values::$read).await?;
+                let resolved = super::ask_flagd(&self.0, request, split, $read).await?;
                 let (value, variant) = self.served(resolved.served, resolved.disabled)?;
                 let reason = resolved.reason.to_owned();
                 let metadata = resolved.metadata;

@@ -148,7 +148,6 @@ pub fn synced_experiments(host: &Host) -> BTreeSet<String> {
 }
 
 /// Warnings, by flag name, about in-process clients that report other variants than this node gives.
-#[doc(hidden)]
 pub fn mismatches(host: &Host) -> BTreeMap<String, String> {
     host.fronts
         .documents
@@ -157,7 +156,6 @@ pub fn mismatches(host: &Host) -> BTreeMap<String, String> {
 }
 
 /// Lets every node's answers cover this node's in-process clients.
-#[doc(hidden)]
 pub fn share_with_peers(host: &Arc<Host>) {
     let weak = Arc::downgrade(host);
     let source = move |environment: &str, flag: &str| {
@@ -190,7 +188,6 @@ pub fn annotate(host: &Host, environment: &str, status: ExperimentStatus) -> Exp
 }
 
 /// As [`annotate`], for the clients of all nodes that were asked about the experiment's flag.
-#[doc(hidden)]
 pub fn annotate_with(
     host: &Host,
     gathered: &Gathered,

@@ -10,7 +10,6 @@
 //!
 //! An adapter only translates between its protocol and an evaluation.
 
-#[doc(hidden)]
 pub mod applications;
 pub mod changes;
 pub mod connect;
@@ -21,7 +20,6 @@ pub mod evaluation_v2;
 pub mod events;
 mod flagd_service;
 pub mod in_process;
-pub use featureops_text::json;
 mod mismatches;
 pub mod ofrep;
 pub mod outcome;

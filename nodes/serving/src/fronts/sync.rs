@@ -13,7 +13,6 @@ mod document;
 pub(crate) mod journal;
 mod provider_rules;
 mod providers;
-#[doc(hidden)]
 pub mod user_sets;
 
 use std::sync::Arc;
@@ -26,14 +25,13 @@ use featureops_api::flagd::sync::v1::{
 use featureops_core::publish::publisher::Published;
 use featureops_core::request::Reply;
 use featureops_core::streaming::{Streamed, until_drain};
-use featureops_core::usage;
+use featureops_core::{refusal, usage};
 use prost_types::Struct;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use self::provider_rules::{Operators, Rules};
 use self::providers::Provider;
 use crate::cache::{Latest, Slots};
 use crate::fronts::changes::Follower;
@@ -56,8 +54,6 @@ pub struct Sync(pub Arc<Host>);
 #[derive(Default)]
 pub struct Documents {
     made: Latest<Scope, Arc<str>>,
-    /// For the providers that know only flagd's operators.
-    for_providers: Latest<Scope, (Arc<Rules>, String)>,
     catalogs: Slots<Scope, catalog::Catalog>,
     user_sets: user_sets::Store,
     /// By environment.
@@ -91,12 +87,8 @@ impl Documents {
         let exporter = Arc::clone(host);
         let wanted = scope.clone();
         let export = move || {
-            document::export(
-                &exporter,
-                &wanted,
-                &Arc::clone(&exporter.publisher.load()),
-                None,
-            )
+            let published = Arc::clone(&exporter.publisher.load());
+            document::export(&exporter, &wanted, &published)
         };
 
         let document: Arc<str> = host.beside(export).await?.into();
@@ -138,26 +130,27 @@ impl FlagSyncService for Sync {
     type SyncFlagsStream = Streamed<SyncFlagsResponse>;
 
     async fn sync_flags(&self, request: Request<SyncFlagsRequest>) -> Reply<Self::SyncFlagsStream> {
-        let reports_exposures = request.get_ref().provider_id == OWN_SDK;
+        let is_own_sdk = request.get_ref().provider_id == OWN_SDK;
         let version = request.metadata().get("featureops-sync");
-        let takes_status = reports_exposures && version.is_some_and(|version| version == "2");
-        let warns_of_splits = !reports_exposures && in_process::is_node_js(request.metadata());
-        let provider = takes_status.then(|| Provider::of(&request));
+        let takes_status = is_own_sdk && version.is_some_and(|version| version == "2");
+        let provider = Provider::of(&request).filter(|_| takes_status);
+        let warns_of_splits = in_process::is_node_js(request.metadata());
         let scope = self.scope(request, |message| message.selector)?;
+        // A featureops provider that got flagd's document would give users other variants than a node does.
+        if is_own_sdk && provider.is_none() {
+            return Err(refusal::failed_precondition(
+                "PROVIDER_TOO_OLD",
+                "this featureops provider is too old for the server; upgrade the SDK",
+            ));
+        }
+
         let host = Arc::clone(&self.0);
         let (sender, receiver) = mpsc::channel(1);
         match provider {
             Some(provider) => tokio::spawn(run_with_heartbeat(host, scope, provider, sender)),
             None => {
                 let follower = Follower::new(Arc::clone(&host), scope);
-                tokio::spawn(run(
-                    host,
-                    follower,
-                    Some(static_context(&self.0)),
-                    reports_exposures,
-                    warns_of_splits,
-                    sender,
-                ))
+                tokio::spawn(run(host, follower, warns_of_splits, sender))
             }
         };
         Ok(Response::new(until_drain(
@@ -173,7 +166,7 @@ impl FlagSyncService for Sync {
     ) -> Reply<FetchAllFlagsResponse> {
         let provider = Provider::of(&request);
         let scope = self.scope(request, |message| message.selector)?;
-        if provider.held.operators == Operators::Extended {
+        if let Some(provider) = provider {
             let flag_configuration = provider.test_file(&self.0, &scope).await?;
             return Ok(Response::new(FetchAllFlagsResponse { flag_configuration }));
         }
@@ -229,8 +222,6 @@ async fn run_with_heartbeat(
 async fn run(
     host: Arc<Host>,
     mut follower: Follower,
-    sync_context: Option<Struct>,
-    reports_exposures: bool,
     mut warns_of_splits: bool,
     sender: Sender<Result<SyncFlagsResponse, Status>>,
 ) {
@@ -240,8 +231,8 @@ async fn run(
         .stream_deadline
         .map(|deadline| Instant::now() + deadline);
 
-    let mut stream =
-        (!reports_exposures).then(|| in_process::Stream::open(&host, follower.scope().clone()));
+    let sync_context = static_context(&host);
+    let mut stream = in_process::Stream::open(&host, follower.scope().clone());
     let mut sent: Option<Arc<str>> = None;
     loop {
         // A place first: who reads slowly gets the newest document, not every one.
@@ -255,26 +246,11 @@ async fn run(
             .await
         {
             Ok(document) => {
-                let document = if reports_exposures {
-                    let published = Arc::clone(&host.publisher.load());
-                    let lists = Default::default();
-                    provider_rules::with_limits(
-                        &host,
-                        follower.scope(),
-                        &published,
-                        &document,
-                        &lists,
-                    )
-                    .into()
-                } else {
-                    document
-                };
-
                 if sent.as_ref() != Some(&document) {
                     let flag_configuration = document.as_ref().to_owned();
                     place.send(Ok(SyncFlagsResponse {
                         flag_configuration,
-                        sync_context: sync_context.clone(),
+                        sync_context: Some(sync_context.clone()),
                     }));
 
                     if warns_of_splits {
@@ -282,7 +258,7 @@ async fn run(
                             !in_process::warn_of_splits(&host, Arc::clone(&document)).await;
                     }
                     sent = Some(document);
-                    stream.iter_mut().for_each(in_process::Stream::warn);
+                    stream.warn();
                 }
             }
             Err(status) => return place.send(Err(status)),

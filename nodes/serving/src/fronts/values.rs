@@ -1,7 +1,6 @@
 //! Reads a variant's value as the requested type. Nothing is rounded or truncated; another type is a
 //! mismatch.
 
-pub use featureops_evaluation::{as_float, as_integer};
 use featureops_proto::internal::value::string_of;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};

@@ -24,7 +24,7 @@ use featureops_history::source::Files as _;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{HistoryCheck, HistoryPart, history_part};
 use featureops_state::State;
-use featureops_state::history::{CHECK_LEVEL, WRITER};
+use featureops_state::history::WRITER;
 use featureops_state::store::{CLUSTER, Stored};
 use featureops_text::format::plural;
 use tonic::Status;
@@ -152,7 +152,7 @@ pub async fn request(host: &Host, give_up: bool) -> std::result::Result<(), Stat
 /// Whether the leader has not checked the current place yet.
 pub(super) fn is_outdated(state: &State) -> bool {
     let report = record(state, REPORT);
-    state.feature_level() >= CHECK_LEVEL && (report.time_ms == 0 || report.root != home(state))
+    report.time_ms == 0 || report.root != home(state)
 }
 
 /// Tells the supervisor that a long task is making progress.

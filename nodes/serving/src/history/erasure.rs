@@ -11,8 +11,8 @@ use featureops_history::format::Table;
 use featureops_history::source::Files as _;
 use featureops_proto::log::{ErasedUser, HistoryErasure, HistoryPart};
 use featureops_state::State;
-use featureops_state::history::{CHECK_LEVEL, HISTORY};
-use featureops_state::loads::{REPLACING_LEVEL, erased_id};
+use featureops_state::history::HISTORY;
+use featureops_state::loads::erased_id;
 use featureops_state::store::{CLUSTER, put_record};
 
 use super::check::{FileName, UNLISTED, go_on};
@@ -93,9 +93,7 @@ async fn targets(host: &Host, home: &str) -> Result<Vec<Target>> {
 
 /// Succeeds only if every file was read, and is clean now.
 pub(super) async fn run(host: &Host, erasures: &[HistoryErasure]) -> Result<()> {
-    let (home, files_move) = host
-        .replica
-        .read(|state| (home(state), state.feature_level() >= CHECK_LEVEL));
+    let home = host.replica.read(home);
     let all = targets(host, &home).await?;
 
     // A file that was set aside has the log positions of another cluster.
@@ -113,7 +111,7 @@ pub(super) async fn run(host: &Host, erasures: &[HistoryErasure]) -> Result<()> 
     let mut unclean = None;
     let read = async |target: &Target| {
         go_on().await;
-        if files_move && target.root != home {
+        if target.root != home {
             return Err("has not been moved to the history's url".to_owned());
         }
         let found = host
@@ -144,9 +142,10 @@ pub(super) async fn run(host: &Host, erasures: &[HistoryErasure]) -> Result<()> 
 
     // The links go too, so the next load of a table must be told of the devices now.
     for (id, environment, _) in Vec::from_iter(listed.ids()) {
-        if host.replica.read(|state| {
-            state.feature_level() >= REPLACING_LEVEL && state.erased_ms(environment, id).is_none()
-        }) {
+        if host
+            .replica
+            .read(|state| state.erased_ms(environment, id).is_none())
+        {
             let scope = if environment.is_empty() {
                 CLUSTER
             } else {

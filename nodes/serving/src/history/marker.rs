@@ -9,7 +9,6 @@ use featureops_history::entries::path;
 use featureops_history::source::Files as _;
 use featureops_proto::log::{HistoryCheck, HistoryPart};
 use featureops_state::State;
-use featureops_state::history::CHECK_LEVEL;
 
 use super::check::REPORT;
 use super::{files, record, save};
@@ -113,8 +112,7 @@ pub(super) async fn mark(host: &Host, root: &str) -> Result<()> {
             .map_err(|error| format!("{}: {error}", host.history_store.location(root)))?;
     }
 
-    let is_news = |state: &State| state.feature_level() >= CHECK_LEVEL && !is_recorded(state, root);
-    if host.replica.read(is_news) {
+    if !host.replica.read(|state| is_recorded(state, root)) {
         let marked = HistoryCheck {
             cluster,
             root: root.to_owned(),

@@ -1,28 +1,13 @@
 //! The event history's files: where they are, who writes them, and how that is going.
 
-mod check;
+pub mod check;
 pub mod clickhouse;
 mod erasure;
 mod marker;
-mod probe;
+pub mod probe;
 mod upkeep;
-#[doc(hidden)]
 pub mod volumes;
 mod writer;
-
-/// Not a stable interface.
-#[doc(hidden)]
-pub mod internal {
-    pub use super::check::request as check;
-    pub use super::probe::{nonce, prove};
-
-    /// The task that tells whether this node can use the history's store.
-    #[must_use]
-    pub fn watch(host: &std::sync::Arc<super::Host>) -> featureops_actors::supervisor::Task {
-        featureops_actors::supervisor::Task::with("history watch", host, super::probe::run)
-            .deadline(super::DEADLINE)
-    }
-}
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -77,7 +62,6 @@ pub struct Store {
 
 impl Store {
     /// The node's data folder.
-    #[doc(hidden)]
     #[must_use]
     pub fn data_folder(&self) -> &std::path::Path {
         &self.data
@@ -97,7 +81,6 @@ impl Store {
     }
 
     /// Makes the history's volume seem to have this space, so that a simulation can fill it.
-    #[doc(hidden)]
     pub fn simulate_space(&self, space: Option<Space>) {
         *self.gauges.simulated.lock() = space;
     }
@@ -261,6 +244,12 @@ fn lacks_url(host: &Host, state: &State) -> bool {
     state.history_settings().url.is_empty() && !host.replica.member().is_alone()
 }
 
+/// The task that tells whether this node can use the history's store.
+#[must_use]
+pub fn watch(host: &Arc<Host>) -> Task {
+    Task::with("history watch", host, probe::run).deadline(DEADLINE)
+}
+
 #[must_use]
 pub fn tasks(host: &Arc<Host>) -> [Task; 2] {
     [
@@ -313,9 +302,7 @@ pub async fn in_background<T: Send + 'static>(
 /// # Errors
 /// The log did not take the setting.
 pub async fn enable(host: &Host) -> Result<()> {
-    if host.replica.read(|state| {
-        state.feature_level() < featureops_state::history::LEVEL || state.history_header().is_some()
-    }) {
+    if host.replica.read(|state| state.history_header().is_some()) {
         return Ok(());
     }
     save(

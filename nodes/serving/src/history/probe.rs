@@ -15,7 +15,6 @@ use featureops_history::entries::path;
 use featureops_history::source::Files as _;
 use featureops_proto::log::HistoryCheck;
 use featureops_state::State;
-use featureops_state::history::CHECK_LEVEL;
 
 use super::{
     POLL_INTERVAL, fault_of_node, files, home, lacks_url, marker, record, root_in, save, shorten,
@@ -84,9 +83,7 @@ async fn try_out(host: &Host, root: &str) -> Result<()> {
 /// Which node cannot, and why.
 pub async fn prove(host: &Host, url: &str, is_rehearsal: bool) -> Result<()> {
     let health = host.replica.health();
-    let (root, level) = host
-        .replica
-        .read(|state| (root_in(state, url), state.feature_level()));
+    let root = host.replica.read(|state| root_in(state, url));
     let describe_failure = |error| {
         format!(
             "node {} {error}; check that the place exists and may be written",
@@ -104,7 +101,7 @@ pub async fn prove(host: &Host, url: &str, is_rehearsal: bool) -> Result<()> {
         .filter(|node| *node != health.node)
         .collect();
 
-    if others.is_empty() || is_rehearsal || level < CHECK_LEVEL {
+    if others.is_empty() || is_rehearsal {
         return Ok(());
     }
     let place = host.history_store.open(&root)?;
@@ -209,12 +206,11 @@ pub(super) async fn run(host: Arc<Host>) {
         supervisor::sleep(POLL_INTERVAL).await;
         volumes::measure_shared(&host);
         let (root, probe, asked, is_used) = host.replica.read(|state| {
-            let is_used = state.history_header().is_some() && state.feature_level() >= CHECK_LEVEL;
             (
                 home(state),
                 record(state, PROBE),
                 record(state, super::check::REQUEST).request,
-                is_used,
+                state.history_header().is_some(),
             )
         });
 

@@ -9,7 +9,7 @@ use featureops_core::store;
 use featureops_history::entries::{part_id, path};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{HistoryErasure, HistoryPart, HistoryProgress};
-use featureops_state::history::{CHECK_LEVEL, HISTORY, MAX_PARTS, WRITER};
+use featureops_state::history::{HISTORY, MAX_PARTS, WRITER};
 use featureops_state::store::{CLUSTER, delete_record};
 
 use super::{
@@ -70,10 +70,9 @@ pub(super) async fn run(host: Arc<Host>) {
         }
 
         let leads = host.replica.health().leads;
-        let (occasion, version, waiting, can_check) = host.replica.read(|state| {
+        let (occasion, version, waiting, has_place) = host.replica.read(|state| {
             let now_ms = state.log_time_ms();
             let has_place = !lacks_url(&host, state);
-            let can_check = has_place && state.feature_level() >= CHECK_LEVEL;
             let asked = record(state, check::REQUEST).request;
             let version = (
                 state.stored_revision::<HistoryPart>(),
@@ -88,10 +87,10 @@ pub(super) async fn run(host: Arc<Host>) {
             };
 
             (
-                Some((leads, can_check, home(state), asked, now_ms / DAY_MS)),
+                Some((leads, has_place, home(state), asked, now_ms / DAY_MS)),
                 Some(version),
                 waiting,
-                can_check,
+                has_place,
             )
         });
 
@@ -112,7 +111,7 @@ pub(super) async fn run(host: Arc<Host>) {
         }
 
         let must_check =
-            can_check && (is_new || backoff > 0 || !erasures.is_empty() || has_strays(&host).await);
+            has_place && (is_new || backoff > 0 || !erasures.is_empty() || has_strays(&host).await);
         let outcome = if must_check {
             Some(check::run(&host, leads).await)
         } else {

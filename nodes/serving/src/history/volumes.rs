@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use featureops_connectors::warehouse::space::Space;
+use featureops_connectors::warehouse::space::Space;
 use featureops_state::State;
 use featureops_state::connectors::{KAFKA_OUT, WAREHOUSE};
 use featureops_state::history::HISTORY;

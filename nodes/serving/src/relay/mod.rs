@@ -47,11 +47,9 @@ pub struct Relay {
     reads: events::Reads,
     unsent_counts: parking_lot::Mutex<Option<status::Counts>>,
     pub counters: Counters,
-    #[doc(hidden)]
     pub health: parking_lot::Mutex<Health>,
 }
 
-#[doc(hidden)]
 #[derive(Clone, Default)]
 #[non_exhaustive]
 pub struct Health {

@@ -11,7 +11,7 @@ use crate::host::Host;
 
 const RETRY: Duration = Duration::from_secs(5);
 
-/// Returns whether the cluster has recorded the report. An older node accepts it without doing so.
+/// Returns whether the cluster has recorded the report.
 async fn send(relay: &Relay, report: UsesReport) -> bool {
     let request = ReportRelayRequest {
         parent: relay.parent(),
@@ -22,8 +22,7 @@ async fn send(relay: &Relay, report: UsesReport) -> bool {
         }),
         ..Default::default()
     };
-    let answer = relay.upstream.report(request).await;
-    answer.is_ok_and(|answer| answer.uses_recorded)
+    relay.upstream.report(request).await.is_ok()
 }
 
 pub(super) async fn keep_reporting(relay: Arc<Relay>, host: Arc<Host>) {

@@ -24,7 +24,6 @@ use featureops_proto::v1::{
     ReportRelayResponse, ResolveFlagsRequest, ResolveFlagsResponse, RulesUpdate, Verdict,
     WatchRulesRequest,
 };
-use featureops_state::relays::LEVEL;
 use featureops_state::store::{delete_record, put_record};
 use futures_util::future::join_all;
 use prost::Message as _;
@@ -98,7 +97,6 @@ impl Relays {
             request::environment(parent, "parent")?
         };
 
-        self.0.require_level(LEVEL, "a relay needs")?;
         if environment != default_environment(None)
             && self
                 .0
@@ -287,7 +285,7 @@ async fn send_rules(
 
         let catalog = Catalog::current(host, &environment, revision).await?;
         let held = std::mem::replace(&mut digest, catalog.digest());
-        let base = Some(held).filter(|held| asked.takes_differences && *held != digest);
+        let base = Some(held).filter(|held| *held != digest);
         let difference = base.and_then(|base| catalog.difference(base));
         let rules = (held != digest && difference.is_none()).then(|| catalog.whole());
         let heartbeat = catalog.heartbeat();
@@ -342,6 +340,14 @@ impl RelayService for Relays {
         let environment = self.environment(&request.get_ref().parent, request.extensions())?;
         let host = Arc::clone(&self.0);
         let asked = request.into_inner();
+        // Such a relay would serve the safe variant of a flag that is off, even if that variant is `on`.
+        if !asked.takes_differences {
+            return Err(refusal::failed_precondition(
+                "RELAY_TOO_OLD",
+                "this relay is too old for the cluster; upgrade the relay",
+            ));
+        }
+
         let (sender, receiver) = mpsc::channel(1);
         tokio::spawn(async move {
             if let Err(status) = send_rules(&host, environment, asked, &sender).await {
@@ -413,7 +419,8 @@ impl RelayService for Relays {
 
         let mut total = ReportRelayResponse::default();
         if let Some(uses) = report.uses {
-            total.uses_recorded = applications::record_relayed(&self.0, &environment, uses).await?;
+            applications::record_relayed(&self.0, &environment, uses).await?;
+            total.uses_recorded = true;
         }
         for batches in exposures_first(report.batches) {
             for answer in join_all(

@@ -19,7 +19,7 @@ use featureops_connectors::segment::{Body, Call};
 use featureops_core::access::grant::Grant;
 use featureops_core::access::{Admitted, Now, rules};
 use featureops_core::paths::SEGMENT;
-use featureops_core::paths::internal::{BEACON, PIXEL};
+use featureops_core::paths::{BEACON, PIXEL};
 use featureops_core::refusal;
 use featureops_proto::ErrorCode;
 use featureops_proto::v1::Verdict;
@@ -244,12 +244,6 @@ async fn receive(host: Arc<Host>, request: Request) -> Result<Value, Status> {
 
     let environment = environment(&request.headers, grant.as_deref())?;
     let published = arc_swap::Guard::into_inner(host.publisher.load());
-    if !published.registry.intake().is_available() {
-        return Err(invalid(
-            "Segment's API needs feature level 5; see 'featureops upgrade plan'",
-        ));
-    }
-
     let route = Call::of_path(request.uri.path());
     let now_ms = host.plausible_time_ms(published.snapshot.log_time_ms());
     let mut converted = Converted::new(&published.registry, environment);

@@ -24,7 +24,6 @@ use featureops_proto::v1::{
     EventVerdict, Exposure, FactBatch, Flag, LocalEvaluation, Outcome, Reason,
     ReportActivityRequest, ReportActivityResponse,
 };
-use featureops_state::BATCH_ID_LEVEL;
 use featureops_state::loads::StoppedExperiment;
 use prost::Message as _;
 use prost_types::Struct;
@@ -330,9 +329,6 @@ impl Tracking {
             return Err(refusal::invalid("outcomes", events, fix));
         }
 
-        if relay.is_none() {
-            self.0.require_level(BATCH_ID_LEVEL, "SDK tracking needs")?;
-        }
         Ok(())
     }
 
@@ -417,9 +413,7 @@ impl Tracking {
             if let Some(context) = &mut local.context {
                 context.fields.remove(RECEIPT_ATTRIBUTE);
             }
-            if published.registry.intake().is_available() {
-                note_identity(&view, local, &mut envelope);
-            }
+            note_identity(&view, local, &mut envelope);
         }
 
         let mut response = ReportActivityResponse::default();

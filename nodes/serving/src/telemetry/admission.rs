@@ -99,7 +99,6 @@ impl Telemetry {
     }
 
     /// The batches that this node has not taken since its start, by reason.
-    #[doc(hidden)]
     pub fn refused_batches(&self) -> impl Iterator<Item = (&'static str, u64)> + use<> {
         let refused = self.admission.refused.lock().clone();
         refused

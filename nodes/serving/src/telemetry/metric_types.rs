@@ -1,7 +1,6 @@
 //! Passes on what a leader has learned of metrics' types, through the log.
 
 use featureops_core::store::AggregateWriter;
-use featureops_state::State;
 use featureops_state::guards::losses::METRIC_TYPES;
 use featureops_state::store::Point;
 use featureops_telemetry::Pending;
@@ -63,12 +62,10 @@ impl MetricTypes {
         let received = receive();
 
         let learned = host.telemetry.collector.take_types(now_ms);
-        if host.replica.read(State::feature_level) >= METRIC_TYPES.level {
-            let mut unsent = self.unsent.lock();
-            unsent.extend(learned);
-            // What finds no room is learned again within minutes.
-            unsent.truncate(METRIC_TYPES.max_series);
-        }
+        let mut unsent = self.unsent.lock();
+        unsent.extend(learned);
+        // What finds no room is learned again within minutes.
+        unsent.truncate(METRIC_TYPES.max_series);
         received
     }
 

@@ -80,7 +80,6 @@ impl Telemetry {
     }
 
     /// The traces in this node's memory. It waits for the request that is being decoded.
-    #[doc(hidden)]
     pub fn traces_kept(&self) -> featureops_telemetry::TracesKept {
         self.collector.traces_kept()
     }
@@ -97,7 +96,6 @@ pub async fn flush(host: &Host) {
 }
 
 /// Stops taking telemetry, also from other nodes, and stores all that was acknowledged.
-#[doc(hidden)]
 pub async fn close(host: &Host) {
     let store_all = async {
         host.telemetry.admission.close().await;
@@ -134,19 +132,13 @@ async fn send(host: &Host, with_details: bool) -> bool {
     }
 
     if with_details {
-        let level = host.replica.read(State::feature_level);
-        let services = collector.drain_services().into_iter().zip(SERVICE_KINDS);
-        let detailed = collector.drain_detailed().into_iter().zip(DETAILED_KINDS);
-        let traces = collector.drain_traces().into_iter().zip(TRACE_KINDS);
-        let newer = services.chain(detailed).chain(traces);
+        let services = collector.drain_services();
+        let detailed = collector.drain_detailed();
+        let traces = collector.drain_traces();
         all.extend(collector.drain());
-        all.extend(newer.map(|(points, kind)| {
-            if kind.level <= level {
-                points
-            } else {
-                Vec::new()
-            }
-        }));
+        all.extend(services);
+        all.extend(detailed);
+        all.extend(traces);
     }
 
     for (writer, points) in writers.iter_mut().zip(all) {
@@ -170,9 +162,6 @@ async fn send(host: &Host, with_details: bool) -> bool {
     }
 
     losses.add(host, collector.take_losses());
-    if host.replica.read(State::feature_level) < TOTALS.level {
-        return true;
-    }
     if host.replica.health().leader.is_none() {
         return writers.iter().all(AggregateWriter::is_empty);
     }

@@ -12,12 +12,11 @@ use axum::routing::post;
 use bytes::{BufMut as _, Bytes};
 use featureops_core::access::grant::{Grant, granted};
 use featureops_core::paths::TELEMETRY;
-pub use featureops_core::paths::is_telemetry as owns;
 use featureops_core::refusal;
 use featureops_proto::ErrorCode;
 use featureops_state::guards::losses::{ANY, Affected, Loss};
 use featureops_state::guards::watches::Watch;
-use featureops_state::telemetry::{TOTALS, trace_memory_mib};
+use featureops_state::telemetry::trace_memory_mib;
 use featureops_telemetry::{
     Catalog, Collector, Compression, Error, Format, Receipt, Scope, Signal,
 };
@@ -159,7 +158,7 @@ impl Sender {
                 "the cluster has no leader; send it again later",
             ));
         }
-        self.host.require_level(TOTALS.level, "telemetry needs")
+        Ok(())
     }
 
     /// Counts a batch that was not taken, and returns the answer to it. Only the node that answers the sender counts it.
@@ -278,12 +277,7 @@ impl Sender {
         let collector = &self.host.telemetry.collector;
         collector.advance(scope.now_ms, i64::from(settings.period_seconds) * 1_000);
         self.host.guards.refresh(&self.host);
-        collector.set_limits(
-            (trace_memory_mib(&settings) as usize) << 20,
-            self.host
-                .replica
-                .read(featureops_state::State::feature_level),
-        );
+        collector.set_trace_memory((trace_memory_mib(&settings) as usize) << 20);
         record(collector, &scope)
     }
 
@@ -312,7 +306,7 @@ impl Sender {
 
     /// Decodes and records a telemetry request, and returns the body of the response.
     async fn receive(self, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
-        if relay::is_relayed(&self.host, format.signal) {
+        if relay::is_follower(&self.host) {
             return relay::send(self, format, body).await;
         }
         self.receive_here(format, body).await

@@ -7,8 +7,6 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use featureops_cluster::peer::relay::{RelayHandler, RelayReply};
-use featureops_proto::internal::levels;
-use featureops_state::{State, rollouts};
 use featureops_telemetry::{Collector, Compression, ForLeader, Format, Joined, Signal};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -36,8 +34,6 @@ struct Relayed {
     limited: bool,
     #[prost(string, repeated, tag = "8")]
     allowed: Vec<String>,
-    #[prost(bool, tag = "9")]
-    traces: bool,
     #[prost(bool, tag = "10")]
     logs: bool,
     /// In place of the body. The answer is then a [`Joined`].
@@ -56,12 +52,6 @@ impl Relayed {
     }
 }
 
-/// Whether this kind of telemetry must be forwarded to the leader.
-pub(super) fn is_relayed(host: &Host, signal: Signal) -> bool {
-    let joins_traces = || host.replica.read(State::feature_level) >= rollouts::LEVEL;
-    is_follower(host) && (matches!(signal, Signal::Metrics | Signal::RemoteWrite) || joins_traces())
-}
-
 pub(super) fn is_follower(host: &Host) -> bool {
     let health = host.replica.health();
     health.leader.is_some_and(|leader| leader != health.node)
@@ -69,8 +59,7 @@ pub(super) fn is_follower(host: &Host) -> bool {
 
 /// Forwards a telemetry request to the leader, and returns the body of its response.
 pub(super) async fn send(sender: Sender, format: Format, body: Bytes) -> Result<Vec<u8>, Status> {
-    let level = sender.host.replica.read(State::feature_level);
-    if format.signal == Signal::Traces && level >= levels::TELEMETRY_AT_SCALE {
+    if format.signal == Signal::Traces {
         return send_spans(&sender, format, body).await;
     }
 
@@ -78,7 +67,6 @@ pub(super) async fn send(sender: Sender, format: Format, body: Bytes) -> Result<
         body: body.into(),
         remote_write: format.signal == Signal::RemoteWrite,
         json: format.json,
-        traces: format.signal == Signal::Traces,
         logs: format.signal == Signal::Logs,
         gzip: format.compression == Compression::Gzip,
         snappy: format.compression == Compression::Snappy,
@@ -139,10 +127,9 @@ async fn receive(host: Option<Arc<Host>>, message: Vec<u8>) -> Result<Vec<u8>, S
     let request = Relayed::decode(Bytes::from(message))
         .map_err(|error| Status::internal(error.to_string()))?;
     let format = Format {
-        signal: match (request.remote_write, request.traces, request.logs) {
-            (true, ..) => Signal::RemoteWrite,
-            (_, true, _) => Signal::Traces,
-            (.., true) => Signal::Logs,
+        signal: match (request.remote_write, request.logs) {
+            (true, _) => Signal::RemoteWrite,
+            (_, true) => Signal::Logs,
             _ => Signal::Metrics,
         },
         json: request.json,

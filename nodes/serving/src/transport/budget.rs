@@ -66,7 +66,6 @@ impl Budget {
         })
     }
 
-    #[doc(hidden)]
     #[must_use]
     pub const fn crowd(&self) -> &Crowd {
         &self.crowd

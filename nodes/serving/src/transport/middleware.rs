@@ -175,7 +175,6 @@ impl Front {
     }
 
     /// Serves a gRPC request that a handler makes for its caller. The handler must check the caller's roles.
-    #[doc(hidden)]
     pub fn call_for(
         &self,
         grant: Option<Arc<Grant>>,

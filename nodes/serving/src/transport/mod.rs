@@ -7,7 +7,6 @@ mod json;
 pub mod meter;
 pub mod middleware;
 pub mod outgoing;
-#[doc(hidden)]
 pub mod pages;
 pub mod reply;
 pub mod routes;
@@ -17,6 +16,5 @@ pub mod slice;
 pub mod slots;
 pub mod tls;
 
-#[doc(hidden)]
 pub use json::schemas;
 pub(crate) use json::stored_json;

@@ -137,7 +137,6 @@ fn for_applications(host: &Arc<Host>, services: Routes) -> (Straight, Routes) {
 }
 
 /// A relay's main port.
-#[doc(hidden)]
 #[must_use]
 pub fn relay_port(host: &Arc<Host>, services: Routes, plain: Router) -> Front {
     const ONLY: &str = "a relay serves only evaluation, flagd's sync and TrackingService/ReportActivity; send this to a node";

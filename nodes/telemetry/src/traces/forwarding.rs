@@ -18,7 +18,6 @@ const PACKED: Format = Format {
 };
 
 /// The spans that the leader must join.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, prost::Message)]
 #[non_exhaustive]
 pub struct ForLeader {
@@ -34,11 +33,9 @@ pub struct ForLeader {
 }
 
 /// The other spans of a batch.
-#[doc(hidden)]
 pub struct Rest(Vec<u8>);
 
 /// The leader's answer.
-#[doc(hidden)]
 #[derive(Clone, PartialEq, prost::Message)]
 #[non_exhaustive]
 pub struct Joined {
@@ -103,7 +100,6 @@ impl Collector {
     ///
     /// # Errors
     /// The body is too large or malformed.
-    #[doc(hidden)]
     pub fn divide(format: Format, body: &[u8], one_in: u32) -> Result<(ForLeader, Rest), Error> {
         let encoded = format.traces(body)?;
         let [spans, rest] = Batch::decode(&encoded)?
@@ -121,7 +117,6 @@ impl Collector {
     ///
     /// # Errors
     /// They are too large or malformed.
-    #[doc(hidden)]
     pub fn join(&self, scope: &Scope<'_>, sent: &ForLeader) -> Result<Joined, Error> {
         let needed = || {
             let traces = &mut self.senders.lock().2;
@@ -151,7 +146,6 @@ impl Collector {
     ///
     /// # Errors
     /// None for the result of [`Self::divide`].
-    #[doc(hidden)]
     pub fn finish(&self, scope: &Scope<'_>, rest: &Rest, joined: Joined) -> Result<Receipt, Error> {
         let encoded = PACKED.traces(&rest.0)?;
         let mut senders = self.senders.lock();

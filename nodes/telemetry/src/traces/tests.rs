@@ -18,7 +18,12 @@ const FORMAT: Format = Format {
     compression: Compression::None,
 };
 
-/// Guards the requests of the flags `a` to `d` by route.
+/// Enough flags to fill an environment's room for routes.
+fn crowded_flags() -> Vec<String> {
+    (0..14).map(|number| format!("crowd-{number}")).collect()
+}
+
+/// Guards the requests of the flags `a` to `d`, and of the crowded ones, by route.
 struct Guarded;
 
 impl Catalog for Guarded {
@@ -36,8 +41,11 @@ impl Catalog for Guarded {
         let mut watch = Watch::default();
         watch.is_named = true;
         watch.flags = ["a", "b", "c", "d"]
-            .map(|flag| (flag.to_owned(), need.clone()))
-            .into();
+            .map(str::to_owned)
+            .into_iter()
+            .chain(crowded_flags())
+            .map(|flag| (flag, need.clone()))
+            .collect();
         Vec::from_iter((metric == "server_spans.error").then(|| Arc::new(watch)))
     }
 }
@@ -167,8 +175,8 @@ fn surge(mut send: impl FnMut(i64, &[u8])) -> f64 {
 #[test]
 fn a_changing_sample_keeps_whole_traces_and_followers_count_as_the_leader_would() {
     let [alone, leader, follower] = [(); 3].map(|()| Collector::default());
-    alone.set_limits(1 << 20, 10);
-    leader.set_limits(1 << 20, 10);
+    alone.set_trace_memory(1 << 20);
+    leader.set_trace_memory(1 << 20);
     let mut one_in = 1;
     let mut samples = Vec::new();
     let requests = surge(|second, body| {
@@ -216,7 +224,7 @@ fn a_trace_that_leaves_memory_early_is_reported() {
     let spans =
         |traces: std::ops::Range<u64>| traces.map(|trace| server(trace, 0, "GET /", &["b"]));
     send(&collector, 0, &encoded(spans(0..1_000)));
-    collector.set_limits(100_000, 10);
+    collector.set_trace_memory(100_000);
     send(&collector, 1, &encoded(spans(1_000..1_001)));
 
     let kept = collector.traces_kept();
@@ -228,8 +236,9 @@ fn a_trace_that_leaves_memory_early_is_reported() {
 #[test]
 fn a_late_flag_gets_its_routes_beside_flags_that_have_filled_the_room() {
     let collector = Collector::default();
-    collector.set_limits(64 << 20, 9);
-    let crowd = (0..900).map(|route| server(route, 0, &format!("GET /{route}"), &["a", "b", "c"]));
+    collector.set_trace_memory(64 << 20);
+    let flags = crowded_flags();
+    let crowd = (0..900).map(|route| server(route, 0, &format!("GET /{route}"), &flags));
     send(&collector, 0, &encoded(crowd));
     let few = (0..3).map(|route| server(1_000 + route, 1, &format!("GET /{route}"), &["d"]));
     send(&collector, 1, &encoded(few));

@@ -1,6 +1,5 @@
 //! What a paused experiment still does.
 
-use featureops_proto::internal::levels;
 use featureops_proto::v1::Experiment;
 
 use crate::format::share_text;
@@ -8,14 +7,10 @@ use crate::format::share_text;
 /// Of an experiment with more new variants, the rest are counted.
 const MAX_NAMED: usize = 5;
 
-/// Who gets the new variants of an experiment while it is paused, and whether its guardrails act then.
+/// Who gets the new variants of an experiment while it is paused, and that its guardrails still act.
 /// `name_of` gives the words for a variant.
 #[must_use]
-pub fn who_is_served(
-    experiment: &Experiment,
-    feature_level: u32,
-    name_of: impl Fn(&str) -> String,
-) -> String {
+pub fn who_is_served(experiment: &Experiment, name_of: impl Fn(&str) -> String) -> String {
     let served = experiment.allocation.iter().flat_map(|allocation| {
         let shares = allocation.weights_basis_points.iter();
         allocation.variants.iter().zip(shares).skip(1)
@@ -39,10 +34,5 @@ pub fn who_is_served(
         )
     };
 
-    let guardrails = if feature_level >= levels::LASTING_GUARDS {
-        "Guardrails keep acting, as far as the flag's protection level allows."
-    } else {
-        "Until the cluster's upgrade is finished, only guardrails on recent events keep acting."
-    };
-    format!("{users} {guardrails}")
+    format!("{users} Guardrails keep acting, as far as the flag's protection level allows.")
 }

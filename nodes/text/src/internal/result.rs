@@ -11,7 +11,7 @@ use featureops_proto::v1::{
 };
 use prost_types::Timestamp;
 
-use crate::format::{count_text, digits, key_of, plural};
+use crate::format::{Decimals::UpTo, capitalized, count_text, digits, key_of, percent, plural};
 use crate::span::span_text;
 use crate::words;
 
@@ -41,11 +41,7 @@ pub const fn reading_text(reading: Reading) -> &'static str {
 /// A reading as a heading.
 #[must_use]
 pub fn reading_title(reading: Reading) -> String {
-    let mut title = reading_text(reading).to_owned();
-    if let Some(first) = title.get_mut(..1) {
-        first.make_ascii_uppercase();
-    }
-    title
+    capitalized(reading_text(reading))
 }
 
 /// A relative change such as `+12.3%`, rounded as in the result's sentences.
@@ -317,7 +313,7 @@ pub fn marks(metric: &MetricResult) -> String {
         Role::Primary => Some("primary".to_owned()),
         Role::Guardrail => Some(format!(
             "guardrail, {} limit",
-            words::percent(result_metric.limit)
+            percent(result_metric.limit, UpTo(2))
         )),
         Role::Secondary | Role::Unspecified => None,
     };

@@ -8,9 +8,9 @@ use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::traffic_gap::Cause;
 use featureops_proto::v1::{ExperimentReview, Flag, FlagStatus, ImpactAssessment, TrafficGap};
 
-use crate::format::{key_of, plural, word_of};
+use crate::format::{Decimals::UpTo, key_of, percent, plural, word_of};
 use crate::span::{moment_text, span_text};
-use crate::words::{basis_points, percent};
+use crate::words::basis_points;
 
 #[must_use]
 pub fn status(status: &FlagStatus) -> String {
@@ -302,9 +302,9 @@ pub fn impact(flag: &str, assessment: &ImpactAssessment) -> Option<String> {
         .map_or_else(String::new, |note| format!(" {note}"));
     Some(format!(
         "{flag} changes for about {} of users ({} to {}), by {}.{unknown}{missing}",
-        percent(share.estimate),
-        percent(share.low),
-        percent(share.high),
+        percent(share.estimate, UpTo(2)),
+        percent(share.low, UpTo(2)),
+        percent(share.high, UpTo(2)),
         plural(assessment.sampled_users, "sampled user")
     ))
 }

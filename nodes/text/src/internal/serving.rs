@@ -3,7 +3,7 @@
 use featureops_evaluation::lint::{Qualifier, Serving, Shares};
 use featureops_proto::v1::{Condition, Flag, HeldVariant, Ramp, ValueType};
 
-use crate::format::{plural, share_text, value_text};
+use crate::format::{capitalized, plural, share_text, value_text};
 use crate::words;
 
 /// A line counts the audiences beyond these.
@@ -63,7 +63,7 @@ pub fn named_line(flag: &Flag, now_ms: i64, name: Name<'_>) -> String {
     }
     line += &named_shares(flag, &rest, name);
     for qualifier in &serving.qualifiers {
-        line += &format!(". {}", capitalized(named_clause(qualifier, name)));
+        line += &format!(". {}", capitalized(&named_clause(qualifier, name)));
     }
     line.replace(char::is_control, " ")
 }
@@ -71,14 +71,7 @@ pub fn named_line(flag: &Flag, now_ms: i64, name: Name<'_>) -> String {
 /// As [`clause`], with a capital letter.
 #[must_use]
 pub fn sentence(qualifier: &Qualifier) -> String {
-    capitalized(clause(qualifier))
-}
-
-fn capitalized(mut text: String) -> String {
-    if let Some(first) = text.get_mut(..1) {
-        first.make_ascii_uppercase();
-    }
-    text
+    capitalized(&clause(qualifier))
 }
 
 /// What a qualifier means for the shares.

@@ -1,4 +1,4 @@
-//! A result for messages that have none: those of an older server, and summaries that an older release stored.
+//! A result for messages that have none, such as the summaries that an older release stored.
 
 use std::borrow::Cow;
 
@@ -12,7 +12,7 @@ use featureops_proto::v1::{
 
 use crate::results::{ADJUSTED_MEANS, narrative, primary_contrast};
 
-/// The reading that a verdict stands for, in a released message or in memory.
+/// The reading that a verdict stands for, in a stored summary or in memory.
 #[must_use]
 pub fn reading_of(verdict: &str, early: bool) -> Reading {
     match VerdictWord::of(verdict) {
@@ -35,13 +35,13 @@ fn variant_of(arm: &ArmVerdict) -> VariantResult {
     }
 }
 
-/// The status' result. The fallback has verdicts and no metrics.
+/// The status' result. It is empty if the node could not compute one.
 #[must_use]
 pub fn of_status(status: &ExperimentStatus) -> Cow<'_, ExperimentResult> {
     status
         .result
         .as_ref()
-        .map_or_else(|| Cow::Owned(of_verdicts(&status.decisions)), Cow::Borrowed)
+        .map_or_else(Cow::default, Cow::Borrowed)
 }
 
 fn of_verdicts(verdicts: &[ArmVerdict]) -> ExperimentResult {

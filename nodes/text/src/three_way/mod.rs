@@ -5,7 +5,6 @@
 //! must then refuse the result, or show the conflict to a person.
 
 mod conflict;
-#[doc(hidden)]
 pub mod kept;
 mod rules;
 

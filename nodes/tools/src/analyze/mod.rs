@@ -8,7 +8,6 @@
 
 mod columns;
 mod golden;
-#[doc(hidden)]
 pub mod result_table;
 pub mod segments;
 pub mod show;
@@ -17,12 +16,10 @@ mod summary;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-pub use featureops_analysis::input::{Layout, Missing, Read};
-pub use featureops_analysis::metrics::{Kind as MetricKind, Metric};
-pub use featureops_analysis::report::Report;
-pub use featureops_analysis::words::{ln_p_text, p_text};
+use featureops_analysis::input::{Layout, Missing};
+use featureops_analysis::report::Report;
 use featureops_analysis::{Method, Options, directions, discover, stats};
-pub use featureops_datafile::experiment::read_file;
+use featureops_datafile::experiment::read_file;
 use featureops_datafile::reading::{open, shown, text_within};
 use featureops_decision::analysis::bayes::Prior;
 use featureops_terminal::failure::Failure;
@@ -44,7 +41,7 @@ const USUAL_SRM_THRESHOLD: f64 = 0.001;
 #[command(after_help = "Examples:
   featureops analyze users.csv --arm variant --control old --metric paid --secondary total:revenue --guardrail cancelled
   featureops analyze cookie_cats.csv --arm version --control gate_30 --metric retention_7=retention_7:proportion
-  featureops analyze events.csv --unit user --arm variant --control A --metric spend=amount:mean \\
+  featureops analyze events.csv --user-column user --arm variant --control A --metric spend=amount:mean \\
       --metric per_view=clicks:ratio/views --covariate spend_before --segment country --method sequential --horizon 40000
   featureops analyze --stats arms.json -o json
   featureops analyze --golden FOLDER")]
@@ -62,7 +59,7 @@ pub struct AnalyzeArgs {
     #[arg(long, value_name = "FOLDER")]
     golden: Option<PathBuf>,
     /// Column that holds a user's variant.
-    #[arg(long, visible_alias = "variant-column", value_name = "COLUMN")]
+    #[arg(long, value_name = "COLUMN")]
     arm: Option<String>,
     /// The variant the others are compared with.
     #[arg(long, value_name = "VARIANT")]
@@ -77,13 +74,13 @@ pub struct AnalyzeArgs {
     #[command(flatten)]
     metrics: columns::MetricArgs,
     /// Column that identifies the user, such as a user ID. A user's rows are summed [default: each row is a user].
-    #[arg(long, visible_alias = "user-column", value_name = "COLUMN")]
+    #[arg(long = "user-column", visible_alias = "unit", value_name = "COLUMN")]
     unit: Option<String>,
     /// Numeric column measured before exposure, used to reduce variance (CUPED). Missing values get the column's mean.
     #[arg(long, value_name = "COLUMN")]
     covariate: Vec<String>,
     /// Break the results down by this column (exploratory). A user's first row determines its segment.
-    #[arg(long, visible_alias = "by", value_name = "COLUMN")]
+    #[arg(long, value_name = "COLUMN")]
     segment: Vec<String>,
     /// Search the segment columns and their pairs for different effects on the primary metric. Candidates are found on one half of the
     /// users and tested on the other.
@@ -124,7 +121,7 @@ pub struct AnalyzeArgs {
     /// Write forest.svg (lifts and intervals) and posterior.svg (posterior distributions) to this folder.
     #[arg(long, value_name = "FOLDER")]
     plot: Option<PathBuf>,
-    /// Maximum number of users kept in memory with --unit.
+    /// Maximum number of users kept in memory with --user-column.
     #[arg(long, value_name = "USERS", default_value_t = 20_000_000)]
     max_units: usize,
     /// Maximum number of distinct values in a segment column.
@@ -382,7 +379,7 @@ fn run_stats(output: Option<Output>, file: &Path) -> Result<(), Failure> {
     let text = open(file)
         .and_then(|source| text_within(source, STATS_MAX, "; split it"))
         .map_err(fault)?;
-    let value: Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+    let value: Value = serde_json::from_str(&text)
         .map_err(|error| fault(format!("is not valid JSON: {error}")))?;
     let Some(cases) = value.get("cases").and_then(Value::as_array) else {
         let question = stats::Question::read(&value).map_err(fault)?;

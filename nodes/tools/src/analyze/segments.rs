@@ -11,7 +11,6 @@ use featureops_text::internal::effects::{conditions_text, difference_text, segme
 use featureops_text::internal::sheet;
 
 /// Fails if nothing could be searched, because an empty sheet would say that no segment stands out.
-#[doc(hidden)]
 pub fn print_csv(search: &v1::SegmentSearch) -> Result<(), Failure> {
     if !search.unavailable.is_empty() {
         return Err(Failure::refused(&search.unavailable));

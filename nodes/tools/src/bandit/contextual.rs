@@ -44,7 +44,7 @@ pub struct ContextualArgs {
     #[arg(long)]
     no_products: bool,
     /// Number of passes, each in another random order.
-    #[arg(long, visible_alias = "seeds", value_name = "N", default_value_t = 3, value_parser = value_parser!(u64).range(1..=100))]
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = value_parser!(u64).range(1..=100))]
     shuffles: u64,
     /// Seed of the first pass.
     #[arg(long, default_value_t = 0)]

@@ -8,12 +8,10 @@ pub enum Policy {
     /// Each arm's weight follows its probability of being best.
     Thompson,
     /// The starting weights stay.
-    #[value(alias = "uniform")]
     Fixed,
     /// The second arm climbs by --step, while no guardrail's metric looks worse than its limit.
     Ramp,
     /// Splits traffic between the leader and its challengers, to find the winner sooner.
-    #[value(alias = "top-two-thompson")]
     TopTwo,
     /// Serves the highest upper confidence bound.
     Ucb1,

@@ -36,7 +36,7 @@ pub struct CausalArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_time, allow_negative_numbers = true)]
     at: f64,
     /// The affected series [default: `value`, `y`, `target`, `treated`, or the first that is not a control].
-    #[arg(long, visible_alias = "target", value_name = "COLUMN")]
+    #[arg(long, value_name = "COLUMN")]
     value: Option<String>,
     /// Series that the change did not affect [default: all other numeric columns].
     #[arg(long, value_name = "COLUMNS", value_delimiter = ',')]

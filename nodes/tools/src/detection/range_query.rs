@@ -30,8 +30,7 @@ fn series_name(labels: &Map<String, Value>) -> String {
 
 /// The answer as CSV with one column per series. `None` if the bytes are something else.
 fn to_csv(bytes: &[u8]) -> Option<Result<String, String>> {
-    let answer: Value =
-        serde_json::from_slice(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)).ok()?;
+    let answer: Value = serde_json::from_str(&reading::decode(bytes).ok()?).ok()?;
     let data = answer.get("data")?;
     if data.get("resultType")? != "matrix" {
         return Some(Err(

@@ -1,4 +1,4 @@
-//! `guardrail replay`: what the live guardrail policy would have done during a recorded rollout.
+//! `guardrail replay`: what the guardrail policy would have done during a recorded rollout.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -332,11 +332,16 @@ fn replay(recording: &Recording, args: &ReplayArgs) -> Backtest {
     let arms = recording.guard_arms();
     for arm in arms.iter().skip(1) {
         let per_window = |measured: &Measured| {
-            let events = measured
-                .compare(arms.first()?, arm)?
-                .periods
-                .first()?
-                .events_since;
+            let control = measured.values.get(&args.control)?;
+            let has_control =
+                |period: &i64| control.get(period).is_some_and(|cell| cell.events > 0.0);
+            let events: f64 = measured
+                .values
+                .get(&arm.variant)?
+                .iter()
+                .filter(|(period, _)| has_control(period))
+                .map(|(_, cell)| cell.events)
+                .sum();
 
             Some(events * (window / recording.minutes.len() as f64).min(1.0))
         };

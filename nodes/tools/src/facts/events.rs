@@ -33,7 +33,6 @@ const TIME: &[&str] = &["time", "event_time", "timestamp", "created_at", "date"]
 const AMOUNT: &[&str] = &["value", "revenue", "total"];
 const ID: &[&str] = &["id", "event_id", "message_id"];
 /// What is wrong with a row that names neither a user nor a visitor.
-#[doc(hidden)]
 pub const GUEST: &str = "has no user id; to leave out guests, add --skip-guests";
 /// Whether times name their zone is checked in one of so many rows.
 const ZONE_SAMPLE: u64 = 64;
@@ -137,7 +136,6 @@ impl EventColumns {
     }
 
     /// For a table in which all columns but the user's are attributes.
-    #[doc(hidden)]
     pub fn for_users(user: Option<String>) -> Self {
         Self {
             purpose: Purpose::Users,
@@ -149,20 +147,17 @@ impl EventColumns {
     }
 
     /// Reads times without a zone in this one.
-    #[doc(hidden)]
     #[must_use]
     pub fn in_zone(self, zone: Option<Zone>) -> Self {
         Self { zone, ..self }
     }
 
     /// Reads a column under this spelling, whatever its own.
-    #[doc(hidden)]
     pub fn spell(&mut self, name: &str) {
         self.uses.push(Property::category(name, Type::Unknown));
     }
 
     /// Reads a column as the id that an experiment is randomized by, so that `007` stays apart from `7`.
-    #[doc(hidden)]
     pub fn read_as_id(&mut self, attribute: &str) {
         if !attribute.is_empty() {
             self.uses.push(Property::new(attribute, Type::Id));
@@ -310,7 +305,6 @@ impl EventColumns {
     }
 
     /// The user's id, or else the visitor's.
-    #[doc(hidden)]
     pub fn unit<'a>(&self, row: Row<'a>) -> Option<&'a str> {
         self.user(row)
             .or_else(|| row.text(self.visitor?))
@@ -318,7 +312,6 @@ impl EventColumns {
     }
 
     /// Notes a row for [`Self::version_warnings`].
-    #[doc(hidden)]
     pub fn watch_versions(&mut self, row: Row<'_>) {
         for (property, column) in &self.properties {
             if let Some(number) = property.doubtful_number(row, *column) {
@@ -329,7 +322,6 @@ impl EventColumns {
     }
 
     /// Names the columns in which values such as 2.1 and 2.10 became one segment.
-    #[doc(hidden)]
     #[must_use]
     pub fn version_warnings(&self, table: &Table) -> Vec<String> {
         self.spellings

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_datafile::values::{excerpt, is_missing_arm};
 use featureops_datafile::{Table, same_name};
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
@@ -169,7 +169,7 @@ fn read(
         .map(String::as_str)
         .collect();
 
-    kept.extend(terms.records_tables.then_some(ANONYMOUS_ID_ATTRIBUTE));
+    kept.insert(ANONYMOUS_ID_ATTRIBUTE);
     columns.follow_node(terms);
     experiment
         .dimensions
@@ -426,14 +426,10 @@ async fn check_new_period(session: &Session, key: &str, span: (i64, i64)) -> Res
     ))
 }
 
-fn check_edit(
-    known: &Experiment,
-    edited: &Experiment,
-    terms: &v1::PrepareLoadResponse,
-    times: &Times,
-) -> Result<(), Failure> {
-    if !terms.records_tables || known.state() == v1::experiment::State::Stopped {
-        let message = "the experiment exists with other options, which cannot change after its stop or below feature level 8";
+fn check_edit(known: &Experiment, edited: &Experiment, times: &Times) -> Result<(), Failure> {
+    if known.state() == v1::experiment::State::Stopped {
+        let message =
+            "the experiment exists with other options, which cannot change after its stop";
         return Err(Failure::refused(message)
             .note("leave them out, or load the file under a new --experiment"));
     }
@@ -523,7 +519,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     let experiment = args.settings.applied_to(before, &args.period)?;
     let is_edited = known.is_some_and(|known| *known != experiment);
     if let Some(known) = known.filter(|_| is_edited) {
-        check_edit(known, &experiment, &terms, &times)?;
+        check_edit(known, &experiment, &times)?;
         update(session, &args, &experiment.name, true).await?;
     }
 
@@ -540,7 +536,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
     if known.is_none() {
         let experiment = args
             .settings
-            .with_rows(experiment, first_rows(&report, &times, &terms))?;
+            .with_rows(experiment, first_rows(&report, &times))?;
         create(session, experiment, args.dry_run).await?;
     } else if is_edited && !args.dry_run {
         update(session, &args, &experiment.name, false).await?;
@@ -568,7 +564,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
             .chain(links_warning),
     );
 
-    if terms.records_tables && !args.dry_run {
+    if !args.dry_run {
         warnings.extend(report_load(session, key).await?);
     }
 
@@ -642,12 +638,12 @@ fn clip_period(times: &mut Times, end_ms: i64) {
 }
 
 /// What the first load shows about the experiment that it creates.
-fn first_rows(report: &Report, times: &Times, terms: &v1::PrepareLoadResponse) -> FirstRows {
+fn first_rows(report: &Report, times: &Times) -> FirstRows {
     FirstRows {
         variants: report.variants.keys().cloned().collect(),
         users: report.users.len() as u64 * if report.is_sampled { USER_SAMPLE } else { 1 },
         first_ms: times.span.map(|(first_ms, _)| first_ms),
-        by_visitor: report.has_visitors && terms.records_tables,
+        by_visitor: report.has_visitors,
     }
 }
 

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::path::PathBuf;
 
 use clap::Args;
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_core::ingest::ids::{content, event_id};
 use featureops_core::ingest::validation;
 use featureops_datafile::Table;
@@ -447,7 +447,7 @@ fn read(
             }
 
             let named = report.names.entry(event.metric.clone()).or_default();
-            named.add(&event, terms.records_tables && !columns.has_value_column())?;
+            named.add(&event, !columns.has_value_column())?;
             Ok((args.keep_unmatched || !named.readers.is_empty()).then_some((event, time_ms)))
         };
 
@@ -497,7 +497,7 @@ fn read(
     report.layout = columns.layout(&table);
     report.version_warnings = columns.version_warnings(&table);
     report.find_lacking_columns(terms);
-    check_has_numbers(args, terms, &report, &table)?;
+    check_has_numbers(args, &report, &table)?;
 
     let is_emptied = args.period.allow_removal && report.unmatched().next().is_none();
     if spool.events == 0 && (report.rows > report.guests || args.event.is_none()) && !is_emptied {
@@ -565,19 +565,12 @@ fn named_event(args: &LoadArgs, mut event: v1::Outcome) -> Result<v1::Outcome, S
 }
 
 /// Refuses a file in which no row has the number that a metric reads, because the metric would silently stay empty.
-fn check_has_numbers(
-    args: &LoadArgs,
-    terms: &v1::PrepareLoadResponse,
-    report: &Report,
-    table: &Table,
-) -> Result<(), Failure> {
+fn check_has_numbers(args: &LoadArgs, report: &Report, table: &Table) -> Result<(), Failure> {
     let invalid = in_file(&args.file);
     let has_no_number = |reader: &&Reader| {
         reader.missing > 0 && reader.read == 0 && !reader.lacking_columns.is_empty()
     };
-    let is_of_no_use = |named: &&Named| {
-        !terms.records_tables || named.readers.iter().all(|reader| has_no_number(&reader))
-    };
+    let is_of_no_use = |named: &&Named| named.readers.iter().all(|reader| has_no_number(&reader));
     if let Some(metric_reader) = report
         .names
         .values()
@@ -635,12 +628,6 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         })
         .await?;
 
-    if args.settles.is_some() && !terms.records_tables {
-        return Err(Failure::refused(
-            "--settles needs feature level 8; see 'featureops upgrade plan'",
-        ));
-    }
-
     let start_ms = args
         .period
         .from
@@ -673,8 +660,7 @@ async fn load(session: &Session, args: LoadArgs) -> Result<(), Failure> {
         } = args;
 
         let options = replace::Options {
-            shifts_times: terms.records_tables
-                && report.shifts_times(earlier_layouts(&terms, &event), &times),
+            shifts_times: report.shifts_times(earlier_layouts(&terms, &event), &times),
             layout: report.layout.clone(),
             settling_ms: args
                 .settles

@@ -12,7 +12,6 @@
 pub mod batch;
 mod date_order;
 pub mod events;
-#[doc(hidden)]
 pub mod exposure_load;
 mod layout;
 mod links;

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_proto::v1::replacement::Rows;
 use featureops_proto::v1::{self, Verdict};
 use featureops_proto::{LOAD_PRODUCER_PREFIX, REPLACING_PRODUCER_PREFIX, timestamp};

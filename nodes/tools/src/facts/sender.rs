@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_proto::v1;
 use featureops_terminal::client::{Client, Intent};
 use featureops_terminal::failure::Failure;

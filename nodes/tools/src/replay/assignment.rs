@@ -3,7 +3,7 @@
 //! Evaluations ask for no implied exposure: those are coalesced and may be shed under load, and this command compares to
 //! the last unit.
 
-use featureops_api::internal::unary;
+use featureops_api::unary;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::Session;

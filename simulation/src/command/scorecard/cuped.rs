@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
-use featureops_decision::internal::estimator::Accumulator;
-use featureops_decision::internal::result::table;
+use featureops_decision::estimator::Accumulator;
+use featureops_decision::result::table;
 use featureops_proto::v1::result_metric::Form;
 use featureops_proto::v1::{MetricSums, ResultMetric, SumsGroup};
 

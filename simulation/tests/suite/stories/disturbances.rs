@@ -258,8 +258,7 @@ fn ramps_campaigns_and_new_prerequisites_name_the_schedules_ahead() {
 
         operator.run("flag create label --variant old --variant new");
         operator.run("metric set errors --kind proportion --direction lower");
-        let campaign =
-            "campaign create label --metric purchase --guardrail errors --idea new --no-generation";
+        let campaign = "campaign create label --primary-metric purchase --guardrail errors --idea new --no-generation";
         assert_omits(operator, campaign, "scheduled change");
         operator.run("flag off label --at +2d");
         assert_warns(operator, campaign, "users out of the campaign on label");
@@ -378,8 +377,7 @@ fn a_prerequisite_that_is_phased_out_under_a_release_is_named() {
         operator.run("flag create label --variant old --variant new");
         operator.run("flag set label --update --prerequisite wallet=off");
         operator.run("metric set errors --kind proportion --direction lower");
-        let campaign =
-            "campaign create label --metric purchase --guardrail errors --idea new --no-generation";
+        let campaign = "campaign create label --primary-metric purchase --guardrail errors --idea new --no-generation";
         assert_warns(operator, campaign, "users out of the campaign on label");
     });
 }

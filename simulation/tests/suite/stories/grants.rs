@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use featureops_simulation::story::{Person, SECOND, Story};
 use featureops_testkit::count;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 const ROLES: [&str; 13] = [
     "view",
@@ -71,15 +71,15 @@ fn rights(story: &Story, holder: &Person<'_>) -> BTreeSet<Right> {
 }
 
 fn draw_update(rng: &mut StdRng) -> String {
-    let kind = rng.gen_range(0..3);
-    let amount = if kind == 0 { rng.gen_range(1..4) } else { 1 };
+    let kind = rng.random_range(0..3);
+    let amount = if kind == 0 { rng.random_range(1..4) } else { 1 };
     let option = ["--role", "--add-role", "--remove-role"][kind];
     let roles: String = ROLES
-        .choose_multiple(rng, amount)
+        .sample(rng, amount)
         .map(|role| format!("{option} {role} "))
         .collect();
     roles
-        + if kind == 0 && rng.gen_bool(0.4) {
+        + if kind == 0 && rng.random_bool(0.4) {
             "--in staging"
         } else {
             ""

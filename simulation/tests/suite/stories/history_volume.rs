@@ -5,12 +5,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use featureops_connectors::warehouse::space::Space;
 use featureops_proto::v1;
-use featureops_serving::history::volumes::Space;
 use featureops_simulation::story::{Peer, SECOND, Story};
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::{assert_says, generated};
 
@@ -212,7 +212,7 @@ fn play<'a>(seed: u64, story: &'a Story, peers: &'a [Peer<'a>]) {
         println!("seed {seed}, {} nodes: {fault:?}", peers.len() + 1);
         site.swap_volume(fault);
         let before = contents(&site.mount_point);
-        if rng.gen_bool(0.6) {
+        if rng.random_bool(0.6) {
             site.replace_writer();
         }
 
@@ -223,7 +223,7 @@ fn play<'a>(seed: u64, story: &'a Story, peers: &'a [Peer<'a>]) {
         });
         story.wait(12 * SECOND);
 
-        let count = rng.gen_range(1..200);
+        let count = rng.random_range(1..200);
         site.send(count);
         site.check_during(fault, count);
         if fault != Fault::Low {

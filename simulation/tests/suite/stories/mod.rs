@@ -29,6 +29,8 @@ mod test_shares;
 mod timed_changes;
 mod timed_edits;
 mod undoing;
+mod upgrade;
+mod writes;
 
 use featureops_proto::v1;
 use featureops_simulation::story::Person;

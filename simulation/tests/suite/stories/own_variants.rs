@@ -11,7 +11,7 @@ use prost_types::Struct;
 use super::assert_says;
 
 const GIFT: &str = "A gift in your parcel";
-const CREATE: &str = "campaign create offer --metric buy";
+const CREATE: &str = "campaign create offer --primary-metric buy";
 /// Longer than the cool-down after a person's change.
 const PAUSE: Duration = Duration::from_secs(330);
 

@@ -1,7 +1,6 @@
 //! A test on a share of an audience, from one command.
 
 use featureops_proto::v1;
-use featureops_server::config::NodeConfig;
 use featureops_simulation::story::{DAY, Person, SECOND, Story};
 use prost_types::Struct;
 
@@ -208,21 +207,6 @@ fn a_confirming_test_keeps_the_share_and_bad_shares_change_nothing() {
         person.run("experiment run cart --metric buy --share 20%");
         let repeated = person.run("experiment run cart --confirm cart-test");
         assert_says(&repeated, "within 20% of its audience");
-    });
-}
-
-#[test]
-fn a_share_below_level_10_is_refused_whole() {
-    let older = NodeConfig {
-        feature_level_max: Some(9),
-        ..NodeConfig::default()
-    };
-    Story::play_on(older, 5, |story| {
-        let person = story.operator();
-        person.run("flag create cart");
-        let refused = person.attempt(&format!("{RUN} --share 20%"));
-        assert_says(&refused.stderr, "from feature level 10");
-        assert_says(&person.run("experiment list"), "no experiments");
     });
 }
 

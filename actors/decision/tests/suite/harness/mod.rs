@@ -1,5 +1,10 @@
 //! Inputs as the ledger would freeze them.
 
+use featureops_decision::assessment::Assessment;
+use featureops_decision::estimator::ledger::means;
+use featureops_decision::means::Adjusted;
+use featureops_decision::policies::bandit;
+use featureops_proto::internal::rules_versions;
 use featureops_proto::v1;
 
 /// Whether the long test tier is enabled (`FEATUREOPS_LONG`).
@@ -84,6 +89,35 @@ pub fn proportions(strata: &[Vec<(u64, u64)>]) -> v1::DecisionInputs {
     }
 }
 
+/// The inputs of an experiment with phases, whose users all count at once.
+pub fn with_phases(inputs: v1::DecisionInputs) -> v1::DecisionInputs {
+    let follow_up = v1::FollowUpInputs {
+        window_minutes: 1,
+        limit_seconds: Some(0),
+        ..Default::default()
+    };
+
+    v1::DecisionInputs {
+        optimizer: Some(v1::OptimizerInputs {
+            rules_version: rules_versions::CURRENT,
+            follow_up: Some(follow_up),
+            ..Default::default()
+        }),
+        ..inputs
+    }
+}
+
+/// The arms' means on one of the metrics.
+pub fn adjusted(inputs: &v1::DecisionInputs, metric: usize) -> Adjusted {
+    means(inputs, &inputs.metrics[metric]).unwrap().unwrap()
+}
+
+/// The weights that a bandit wants, or the present ones without data.
+pub fn wanted_weights(inputs: &v1::DecisionInputs, assessment: &Assessment) -> Vec<u32> {
+    let wanted = bandit::allocation(inputs, assessment).unwrap();
+    wanted.map_or_else(|| inputs.weights.clone(), |allocation| allocation.weights)
+}
+
 /// Runs `work` for every seed on two threads; results in the order of the seeds.
 pub fn on_two_threads<T: Send>(seeds: u64, work: impl Fn(u64) -> T + Sync) -> Vec<T> {
     let work = &work;
@@ -107,12 +141,4 @@ pub fn on_two_threads<T: Send>(seeds: u64, work: impl Fn(u64) -> T + Sync) -> Ve
         all.sort_by_key(|(seed, _)| *seed);
         all.into_iter().map(|(_, value)| value).collect()
     })
-}
-
-/// The mean and the 95th percentile.
-pub fn mean_and_p95(values: &[f64]) -> (f64, f64) {
-    let mut sorted = values.to_vec();
-    sorted.sort_by(f64::total_cmp);
-    let p95 = sorted[(sorted.len() * 95 / 100).min(sorted.len() - 1)];
-    (values.iter().sum::<f64>() / values.len() as f64, p95)
 }

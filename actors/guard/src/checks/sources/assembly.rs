@@ -115,10 +115,7 @@ fn variants_against_limit<'a>(
     found: &mut Evidence,
 ) -> Gaps<'a> {
     let Assembler {
-        rule,
-        situation,
-        first,
-        ..
+        rule, situation, ..
     } = assembler;
     let Observed { split, other, .. } = assembler.observed;
     let mut gaps = Vec::new();
@@ -148,14 +145,7 @@ fn variants_against_limit<'a>(
             Assembler { rule, ..assembler }.judge(variant, &mut found.series);
         }
 
-        let share = f64::from(situation.share(variant, i64::MAX)) / 1e4;
-        let is_starting = !situation.policy().has_gate
-            && share > 0.0
-            && control.events(first..) > 0.0
-            && coverage::is_starting(rule, [&control, &side], share, situation);
-
         let gap = coverage::presence(rule, &format!("variant '{variant}'"), &side, situation);
-        let gap = if is_starting { None } else { gap };
         gaps.push((variant, assembler.or_thin(gap, variant, [&control, &side])));
     }
 
@@ -309,7 +299,6 @@ fn main_problem(
     }
 
     if let Some(value) = impossible_share(rule, &found.series)
-        && situation.policy().checks_kinds_of_rates
         && situation.is_rollout
     {
         let percent = crate::report::names::digits(100.0 * value, 3);
@@ -344,8 +333,7 @@ fn of_route(assembler: &Assembler<'_>) -> Evidence {
                 &side(variant),
                 &side(situation.control()),
             )),
-            None if situation.policy().compares_only_within_rollout
-                && situation.served.len() < 2 => {}
+            None if situation.served.len() < 2 => {}
             None => drop(assembler.judge(variant, &mut found.series)),
         }
     }

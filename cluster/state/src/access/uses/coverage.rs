@@ -87,7 +87,6 @@ fn not_recorded(end_ms: i64) -> MissingUses {
 impl State {
     /// How complete the record is in a cluster of these nodes.
     #[must_use]
-    #[doc(hidden)]
     pub fn use_coverage(&self, nodes: &[u64]) -> Coverage {
         let Some(past) = self.stored::<UseGaps>(CLUSTER, GAPS) else {
             return Coverage {

@@ -10,7 +10,6 @@ mod tests;
 use std::cmp::Reverse;
 
 pub use coverage::{Coverage, LATE_MS};
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ReceivedUses, StoredRecord, StoredUses, TokenRecord};
@@ -18,10 +17,11 @@ use featureops_proto::v1::{SeenApplication, TokenUses};
 
 use super::tokens::MAX_TOKENS;
 use crate::State;
+use crate::replay::levels;
 use crate::state::key;
 use crate::store::{CLUSTER, Resource, WhenFull, put_record};
 
-pub const LEVEL: u32 = levels::RECORDED_USES;
+pub(crate) const LEVEL: u32 = levels::RECORDED_USES;
 /// Applications of one token. The limit is per token, so that a browser's public token cannot crowd out the others.
 pub const MAX_APPLICATIONS: usize = 200;
 /// How long an application stays listed after it was last seen.
@@ -82,7 +82,6 @@ impl Moment {
 impl State {
     /// The uses of the token with this id, without those of an earlier token of its name.
     #[must_use]
-    #[doc(hidden)]
     pub fn token_uses(&self, id: &str) -> StoredUses {
         let create_ms = self.tokens.get(id).map(|token| token.create_ms);
         self.stored::<StoredUses>(CLUSTER, id)

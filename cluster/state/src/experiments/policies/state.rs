@@ -133,7 +133,6 @@ impl State {
     }
 
     /// That state with its model, if one has been fitted, as it is served: without the excluded variants.
-    #[doc(hidden)]
     #[must_use]
     pub fn served_policy_state(&self, number: u32) -> Option<PolicyState> {
         let record = self.experiments.get(&number)?;

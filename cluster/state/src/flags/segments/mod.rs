@@ -13,8 +13,8 @@ mod units;
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::names;
 use featureops_proto::internal::value::string_of;
-use featureops_proto::internal::{levels, names};
 use featureops_proto::log::{FlagRecord, Refusal, SegmentRecord};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Flag, Segment};
@@ -26,6 +26,7 @@ use crate::State;
 use crate::apply::{invalid, wrong_state};
 use crate::flags::above;
 use crate::flags::dependency_graph::check_levels;
+use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// Segments of an environment.
@@ -313,7 +314,6 @@ impl State {
     }
 
     /// The segments that these flags need, each after those that it names.
-    #[doc(hidden)]
     #[must_use]
     pub fn segments_in_order<'f>(
         &self,
@@ -344,14 +344,12 @@ impl State {
     }
 
     /// What identifies a segment's conditions and list.
-    #[doc(hidden)]
     #[must_use]
     pub fn members_pin(&self, environment: &str, segment: &str) -> String {
         self.pin(&names::resource(environment, "members", segment))
     }
 
     /// Whether a segment has the same conditions and the same list in two environments.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_same_segment(&self, segment: &str, environments: [&str; 2]) -> bool {
         let [one, other] = environments.map(|environment| {
@@ -375,7 +373,6 @@ impl State {
     }
 
     /// Like [`Self::segment`], with all flags and segments that use it. For answers to people.
-    #[doc(hidden)]
     #[must_use]
     pub fn segment_with_users(&self, environment: &str, segment: &str) -> Option<Segment> {
         self.segments
@@ -384,7 +381,6 @@ impl State {
     }
 
     /// A time after which a segment's clauses have not changed. Its labels and its list may have.
-    #[doc(hidden)]
     #[must_use]
     pub fn segment_defined_ms(&self, environment: &str, segment: &str) -> Option<i64> {
         let record = self.segments.get(&key(environment, segment))?;

@@ -54,6 +54,7 @@ impl Driver {
         self.done(entry::Command::RaiseLevel(log::RaiseLevel {
             feature_level,
             members,
+            lost_guardrails: self.state.lost_guardrails(),
         }));
     }
 

@@ -730,6 +730,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                     release: text("0.1.0"),
                     feature_level: 2,
                 }],
+                lost_guardrails: Vec::new(),
             }),
         ),
         (

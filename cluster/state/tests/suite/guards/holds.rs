@@ -1,7 +1,7 @@
 //! Holds that the owner ends, outages, and the pace of scheduled stages.
 
-use featureops_proto::internal::levels;
 use featureops_proto::v1::schedule::Action;
+use featureops_state::replay::levels;
 use featureops_state::standing::Reason;
 
 use super::*;

@@ -1,7 +1,7 @@
 //! Who can raise exposure during a guardrail's pause, in a freeze, and where approval is required.
 
-use featureops_proto::internal::levels;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
+use featureops_state::replay::levels;
 
 use super::*;
 
@@ -49,7 +49,7 @@ fn edited(driver: &Driver, edit: impl FnOnce(&mut v1::Flag)) -> Command {
     set(flag)
 }
 
-fn start_rollout(id: &str, basis_points: u32) -> Command {
+pub(super) fn start_rollout(id: &str, basis_points: u32) -> Command {
     let stages = [basis_points, 10_000].map(|basis_points| v1::rollout::Stage {
         basis_points,
         seconds: 600,
@@ -77,7 +77,7 @@ fn start_rollout(id: &str, basis_points: u32) -> Command {
     })
 }
 
-fn change_rollout(action: RolloutAction) -> Command {
+pub(super) fn change_rollout(action: RolloutAction) -> Command {
     Command::ChangeRollout(log::ChangeRollout {
         name: ROLLOUT.into(),
         action: action.into(),

@@ -1,8 +1,8 @@
 //! The autopilot's allocation, dropped treatments, the margin, and experiments with a duration. `featureops-sim scorecard`
 //! measures their error rates and speed.
 
-use featureops_decision::internal::result::judge;
 use featureops_decision::replay::replay;
+use featureops_decision::result::judge;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self};
@@ -201,26 +201,6 @@ fn prompt_conversions_count_for_all_users_before_half_are_complete() {
     let result = shop.result();
     assert!(
         result.reading() == Reading::Better && result.users > 30_000,
-        "{result:?}"
-    );
-}
-
-#[test]
-fn at_level_8_prompt_conversions_count_for_all_users_once_half_are_complete() {
-    let setup = Setup {
-        level: 8,
-        ..even_split(0)
-    };
-    let mut shop = Shop::new(setup, &[(300, 0), (319, 0)]);
-    shop.run_until(13, |_| ());
-    assert_eq!(
-        (shop.result().reading(), shop.result().followed_seconds),
-        (Reading::Inconclusive, 7 * 86_400)
-    );
-    shop.run_until(16, |_| ());
-    let result = shop.result();
-    assert!(
-        result.reading() == Reading::Better && result.users > 37_000,
         "{result:?}"
     );
 }

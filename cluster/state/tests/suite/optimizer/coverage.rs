@@ -1,12 +1,9 @@
 //! The result's interval and verdict when users differ by the time they enroll, and when cohorts are thin. The real state
 //! machine and bandit run with default settings. Seeds and figures work as in `error_rates.rs`.
 
-use std::collections::BTreeMap;
-
 use featureops_decision::chance::Chance;
-use featureops_decision::internal::assess_as_first_engine;
-use featureops_decision::internal::estimator::Accumulator;
-use featureops_decision::internal::result::judge;
+use featureops_decision::estimator::Accumulator;
+use featureops_decision::result::judge;
 use featureops_decision::traffic::Audience;
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment::Policy;
@@ -57,9 +54,8 @@ struct Batch {
 struct Run {
     missed: bool,
     ships_loser: bool,
-    /// The hour of the first verdict to ship or kill, now and under the first engine.
-    verdict_hours: [Option<u32>; 2],
-    first_engine_ships_loser: bool,
+    /// The hour of the first verdict to ship or kill.
+    verdict_hour: Option<u32>,
 }
 
 fn store_sums(trial: &mut Trial, batches: &[Batch]) {
@@ -181,7 +177,6 @@ fn run(seed: u64, shop: Shop, policy: Policy, source: Source) -> Run {
         }
         let inputs = trial.view().inputs;
         let judged = judge(&inputs).unwrap();
-        let first = assess_as_first_engine(&inputs).unwrap();
         assert_eq!(judged.result.source(), source);
         let truth = |arm: usize| expected[arm] / expected[0] - 1.0;
         for (arm, cell) in judged.result.metrics[0].cells.iter().enumerate().skip(1) {
@@ -194,21 +189,13 @@ fn run(seed: u64, shop: Shop, policy: Policy, source: Source) -> Run {
             .winner()
             .is_some_and(|winner| truth(winner.arm) < 0.0);
 
-        found.first_engine_ships_loser |=
-            first.winner().is_some_and(|winner| truth(winner.arm) < 0.0);
-        for (hour, assessment) in found
-            .verdict_hours
-            .iter_mut()
-            .zip([&judged.assessment, &first])
-        {
-            let is_decided = assessment.winner().is_some()
-                || assessment
-                    .arms
-                    .iter()
-                    .all(|arm| arm.verdict == Verdict::Kill);
-
-            *hour = hour.or(is_decided.then_some(trial.hour));
-        }
+        let assessment = &judged.assessment;
+        let is_decided = assessment.winner().is_some()
+            || assessment
+                .arms
+                .iter()
+                .all(|arm| arm.verdict == Verdict::Kill);
+        found.verdict_hour = found.verdict_hour.or(is_decided.then_some(trial.hour));
     }
 
     found
@@ -230,30 +217,14 @@ fn check(name: &str, shop: Shop) {
         let share = |holds: fn(&Run) -> bool| runs.iter().filter(|run| holds(run)).count();
         let missed = share(|run| run.missed);
         let losers = share(|run| run.ships_loser);
-        let days: BTreeMap<&str, String> = ["now", "first engine"]
-            .into_iter()
-            .enumerate()
-            .map(|(at, engine)| {
-                let hours: Vec<usize> = runs
-                    .iter()
-                    .map(|run| run.verdict_hours[at].map_or(usize::MAX, |hour| hour as usize))
-                    .collect();
-
-                let decided = hours.iter().filter(|hour| **hour != usize::MAX).count();
-                let middle = Some(median(hours)).filter(|hour| *hour != usize::MAX);
-                (
-                    engine,
-                    format!(
-                        "{decided} decided, median day {:?}",
-                        middle.map(|hour| hour as f64 / 24.0)
-                    ),
-                )
-            })
-            .collect();
-
+        let decided = share(|run| run.verdict_hour.is_some());
+        let hours = runs
+            .iter()
+            .map(|run| run.verdict_hour.map_or(usize::MAX, |hour| hour as usize));
+        let middle = Some(median(hours.collect())).filter(|hour| *hour != usize::MAX);
         println!(
-            "{name}, {policy:?}, {source:?}, {seeds} seeds: interval ever wrong {missed}, ships a loser {losers} (first engine {}); {days:?}",
-            share(|run| run.first_engine_ships_loser)
+            "{name}, {policy:?}, {source:?}, {seeds} seeds: interval ever wrong {missed}, ships a loser {losers}; {decided} decided, median day {:?}",
+            middle.map(|hour| hour as f64 / 24.0)
         );
 
         assert!(

@@ -3,12 +3,12 @@
 //! Without it three seeds run and one may fail. That catches gross faults only; it does not measure a rate.
 
 use featureops_decision::analysis;
-use featureops_decision::internal::result::judge;
+use featureops_decision::result::judge;
 use featureops_decision::traffic::{Audience, Behavior};
+use featureops_proto::v1::AutonomyLevel;
 use featureops_proto::v1::arm_decision::Verdict;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
-use featureops_proto::v1::{AutonomyLevel, Role};
 use featureops_testkit::count;
 
 use super::trial::{Setup, Trial};
@@ -44,16 +44,9 @@ fn finds_an_effect(mut trial: Trial) -> bool {
     while trial.hour < 240 {
         trial.step([Behavior::default(); 2]);
         let judged = judge(&trial.inputs).unwrap();
-        let differs = if trial.inputs.optimizer.is_some() {
-            judged.result.metrics[0].cells[1]
-                .p_value
-                .is_some_and(|p_value| p_value < analysis::ALPHA)
-        } else {
-            let lines = analysis::contrasts(&trial.inputs, analysis::ALPHA).unwrap();
-            lines
-                .iter()
-                .any(|line| line.role == Role::Primary && (line.lower > 0.0 || line.upper < 0.0))
-        };
+        let differs = judged.result.metrics[0].cells[1]
+            .p_value
+            .is_some_and(|p_value| p_value < analysis::ALPHA);
 
         let verdict = judged.assessment.arms[0].verdict;
         if differs || matches!(verdict, Verdict::Ship | Verdict::Kill) || !trial.is_running() {
@@ -125,21 +118,6 @@ fn equal_arms_when_all_traffic_arrives_in_two_minutes() {
             ..Setup::default()
         },
         finds_an_effect,
-    );
-}
-
-#[test]
-fn the_traffic_model_exposes_the_bias_of_the_old_counting_rule() {
-    let setup = Setup {
-        level: 3,
-        kind: Kind::Count,
-        ..Setup::default()
-    };
-    assert!(
-        (0..6)
-            .filter(|seed| finds_an_effect(Trial::new(*seed, setup)))
-            .count()
-            >= 3
     );
 }
 

@@ -1,12 +1,12 @@
 //! The state machine keeps excluded variants out, whatever an owner submits, and through the raise to the level that stores them.
 
 use featureops_decision::replay::replay;
-use featureops_proto::internal::levels;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self};
 use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::decision::Action;
 use featureops_proto::v1::exclusion::Cause;
+use featureops_state::replay::levels;
 
 use super::trial::{ERRORS, NAME, Setup, Trial, exposure, outcome};
 use crate::driver::{done, refusal, user};

@@ -2,10 +2,11 @@
 //! Seeds and figures work as in `error_rates.rs`.
 
 use featureops_decision::chance::Chance;
+use featureops_decision::result::{assess, judge};
 use featureops_decision::traffic::{Audience, Behavior};
-use featureops_decision::{analysis, verdict};
 use featureops_proto::v1::AutonomyLevel;
 use featureops_proto::v1::arm_decision::Verdict;
+use featureops_proto::v1::decision::Action;
 use featureops_proto::v1::experiment::Policy;
 use featureops_testkit::count;
 
@@ -86,7 +87,7 @@ fn run(
 }
 
 fn verdict_of(trial: &Trial) -> Verdict {
-    verdict::assess(&trial.inputs).unwrap().arms[0].verdict
+    assess(&trial.inputs).unwrap().arms[0].verdict
 }
 
 fn setup(policy: Policy) -> Setup {
@@ -215,10 +216,20 @@ fn a_prompt_winner_ships_at_most_three_days_later_than_without_follow_up() {
                     Cohorts::Alike,
                     [Buys::After(0.1, 0.0), Buys::After(0.12, 0.0)],
                     42,
-                    |_| false,
+                    // Without follow-up a winner is only proposed. It could ship after a day's confirmation.
+                    |trial| {
+                        level == 4
+                            && trial
+                                .decisions()
+                                .any(|made| made.action() == Action::Promote)
+                    },
                 );
 
-                trial.hour as usize
+                if level == 4 {
+                    (trial.hour as usize + 24).max(7 * 24)
+                } else {
+                    trial.hour as usize
+                }
             });
 
             median(hours.collect())
@@ -313,11 +324,10 @@ impl Leader {
         let weight = trial.inputs.weights[arm];
         self.is_proven = self.is_proven
             || weight >= 7_000 && {
-                let lines = analysis::contrasts(&trial.inputs, analysis::ALPHA).unwrap();
-                lines
-                    .iter()
-                    .find(|line| line.arm == arm)
-                    .is_some_and(|line| line.lower > 0.0)
+                let result = judge(&trial.inputs).unwrap().result;
+                result.metrics[0].cells[arm]
+                    .difference_lower
+                    .is_some_and(|lower| lower > 0.0)
             };
         self.is_proven && weight < 4_500
     }

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use featureops_decision::follow_up::reading;
-use featureops_decision::{hygiene, verdict};
+use featureops_decision::hygiene;
+use featureops_decision::result::judge;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self};
 use featureops_proto::v1::arm_decision::Verdict;
@@ -81,10 +81,10 @@ fn sums(trial: &Trial) -> Vec<i128> {
 }
 
 fn verdict_and_early(trial: &Trial) -> (Verdict, bool) {
-    let inputs = trial.view().inputs;
+    let found = judge(&trial.view().inputs).unwrap();
     (
-        verdict::assess(&inputs).unwrap().arms[0].verdict,
-        reading(&inputs).unwrap().unwrap().is_early(),
+        found.assessment.arms[0].verdict,
+        found.follow_up().unwrap().early,
     )
 }
 
@@ -134,10 +134,10 @@ fn newer_users_count_once_complete_users_show_that_conversions_are_prompt() {
     enroll(&mut trial, 2_000..4_000);
     trial.driver.tick(2 * HOUR_MS);
     let inputs = trial.view().inputs;
-    let status = reading(&inputs).unwrap().unwrap().status();
+    let status = judge(&inputs).unwrap().follow_up().unwrap();
     assert_eq!(
         (status.users, status.seconds, status.early),
-        (4_000, 60, false),
+        (4_000, 3_600, false),
         "{}",
         status.text
     );
@@ -165,7 +165,7 @@ fn an_experiment_that_is_stopped_too_soon_stays_an_early_reading() {
 
     trial.driver.tick(30 * DAY_MS);
     let inputs = trial.view().inputs;
-    let status = reading(&inputs).unwrap().unwrap().status();
+    let status = judge(&inputs).unwrap().follow_up().unwrap();
     assert_eq!((status.users, status.seconds / 86_400), (2_000, 2));
     assert_eq!(verdict_and_early(&trial), (Verdict::KeepRunning, true));
 }

@@ -2,8 +2,8 @@
 
 use featureops_decision::chance::Chance;
 use featureops_decision::replay::replay;
+use featureops_decision::result::assess;
 use featureops_decision::traffic::{Audience, Behavior};
-use featureops_decision::verdict::assess;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self};
@@ -156,6 +156,43 @@ fn raising_the_level_does_not_change_a_running_experiment() {
         ),
         (1, 1, None)
     );
+}
+
+#[test]
+fn without_phases_growth_waits_for_a_person_and_harm_trips() {
+    for level in [3, 4] {
+        let mut trial = Trial::new(
+            0,
+            Setup {
+                level,
+                ..Setup::default()
+            },
+        );
+        trial.driver.raise(featureops_state::FEATURE_LEVEL);
+        let allocation = trial.experiment().allocation;
+        trial.run_until(10, clear_winner());
+        assert_eq!(trial.experiment().allocation, allocation, "level {level}");
+
+        let count = |action| {
+            trial
+                .decisions()
+                .filter(|made| made.action() == action)
+                .count()
+        };
+        assert_eq!(count(Action::Promote), 1, "level {level}");
+        assert!((1..=10).contains(&count(Action::Reallocate)));
+        for made in trial.decisions() {
+            assert!(made.needs_approval, "{}", made.reason);
+            assert_eq!(replay(made).as_ref(), Ok(made));
+        }
+
+        let broken = Behavior {
+            error_rate: 0.5,
+            ..Behavior::default()
+        };
+        trial.run_until(14, [Behavior::default(), broken]);
+        assert!(trial.is_tripped(), "level {level}");
+    }
 }
 
 #[test]

@@ -60,10 +60,9 @@ fn served(site: &Site, attributes: &Struct) -> String {
     .to_owned()
 }
 
-/// A bandit at feature level 5 whose model is replaced with these leaves of (tests, weights).
+/// A bandit whose model is replaced with these leaves of (tests, weights).
 fn with_tree(leaves: Vec<(Vec<v1::ContextTest>, [u32; 2])>) -> Site {
     let mut site = Site::start(1, definition(settings(Algorithm::Tree)));
-    site.driver.raise(5);
     site.driver.tick(2_000);
     let rules = leaves.into_iter().map(|(tests, weights)| v1::ContextRule {
         tests,
@@ -110,13 +109,6 @@ fn a_learned_model_is_shipped_after_the_flags_rules_and_can_be_reverted() {
         (Algorithm::Linucb, "approximates LinUCB"),
     ] {
         let mut site = Site::start(3, definition(settings(algorithm)));
-        assert!(
-            refusal(site.driver.command(ship()))
-                .message
-                .contains("not among the flag's variants")
-        );
-
-        site.driver.raise(5);
         assert!(
             refusal(site.driver.command(ship()))
                 .message

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use featureops_bandits::{Example, live};
 use featureops_decision::owner::{Action, Config, Owner};
-use featureops_decision::policy::engine::{Evidence, Trainer};
+use featureops_decision::policies::evidence::{Evidence, Trainer};
 use featureops_decision::replay::replay;
+use featureops_decision::result::assess;
 use featureops_decision::traffic::{Audience, Behavior, Traffic};
-use featureops_decision::verdict::assess;
 use featureops_evaluation::{
     Context, Snapshot, StickyArms, UnitKey, compile, evaluate, personalized,
 };
@@ -134,7 +134,7 @@ impl Site {
     /// Starts the experiment at A5.
     pub fn start(seed: u64, experiment: v1::Experiment) -> Self {
         let mut driver = Driver::new();
-        driver.raise(4);
+        driver.raise(featureops_state::FEATURE_LEVEL);
         for (id, direction) in [
             ("purchase", Direction::HigherIsBetter),
             ("error", Direction::LowerIsBetter),

@@ -4,11 +4,11 @@
 //! test on buyers needs about twenty in control. The ledger does not count buyers, so they are estimated in two ways.
 
 use featureops_core::Core;
-use featureops_decision::internal::lost_buyers;
+use featureops_decision::harms::lost_buyers;
 use featureops_guard::Cell;
 use featureops_proto::v1::{DecisionInputs, GuardRule, Int128, SlotMoments};
+use featureops_state::apply::measurement::MeasuredUsers;
 use featureops_state::guards::{CLUSTERS, GuardPlan};
-use featureops_state::rollouts::MeasuredUsers;
 
 use crate::guard::read::Window;
 use crate::guard::reserved::Senders;

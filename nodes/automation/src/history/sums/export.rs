@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_core::refusal::Hinted as _;
-use featureops_decision::internal::result::is_from_history;
+use featureops_decision::inputs::is_from_history;
 use featureops_evaluation::UnitKey;
 use featureops_history::format::Table;
 use featureops_history::internal::export::{Counted, Extent, Other, UserTable, collect};
@@ -198,7 +198,6 @@ impl History {
     ///
     /// # Errors
     /// The experiment has not started, or the history does not have all of it.
-    #[doc(hidden)]
     pub fn export_users(
         &self,
         state: &State,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use featureops_proto::v1::Flag;
 use featureops_proto::v1::rule::Serve;
-use featureops_text::format::{count_text, key_of, plural, share_text};
+use featureops_text::format::{Decimals::Fixed, count_text, key_of, percent, plural, share_text};
 use featureops_text::rule::{describe_clause, describe_rule_in_percent};
 
 use super::{Cause, Obstacle, Obstacles, Reach};
@@ -43,7 +43,7 @@ pub(super) fn some_users(all: &Obstacles, known: &[&Obstacle]) -> String {
         0.0 => "a few users".to_owned(),
         share => format!(
             "{} of {}",
-            percent(share),
+            rough_share(share),
             plural(all.sampled_users as u64, "sampled user")
         ),
     };
@@ -113,7 +113,7 @@ pub(super) fn shipping(
         Some(0.0) if is_exact => "no user gets".to_owned(),
         Some(..0.01) => "almost no user gets".to_owned(),
         Some(share) if share > 0.995 => "nearly everyone gets".to_owned(),
-        Some(share) => format!("about {} of users get", percent(share)),
+        Some(share) => format!("about {} of users get", rough_share(share)),
     };
 
     let list = list(&all.flag, others);
@@ -121,10 +121,10 @@ pub(super) fn shipping(
     format!("{who} `{winner}`, because of {list}{caveat}; to serve it to everyone, {fixes}")
 }
 
-fn percent(share: f64) -> String {
+fn rough_share(share: f64) -> String {
     match share {
         ..0.01 => "under 1%".to_owned(),
-        _ => format!("{:.0}%", 100.0 * share),
+        _ => percent(share, Fixed(0)),
     }
 }
 

@@ -167,7 +167,6 @@ async fn answer(automation: Weak<Automation>, message: Vec<u8>) -> Result<Vec<u8
 }
 
 /// Lets this node answer the others, until its data folder is reopened.
-#[doc(hidden)]
 pub fn answer_peers(automation: &Arc<Automation>) {
     let weak = Arc::downgrade(automation);
     let handler = move |message: Vec<u8>| -> RelayReply { Box::pin(answer(weak.clone(), message)) };

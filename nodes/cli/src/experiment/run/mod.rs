@@ -59,11 +59,7 @@ pub struct RunArgs {
     )]
     metric: Vec<String>,
     /// A further metric. If it gets worse, the result is mixed. Repeatable.
-    #[arg(
-        long,
-        visible_alias = "secondary-metric",
-        value_name = "EVENT[:OPTIONS]"
-    )]
+    #[arg(long, value_name = "EVENT[:OPTIONS]")]
     secondary: Vec<String>,
     /// A metric that stops a variant when it regresses, or telemetry as for 'guardrail set --metric'. Repeatable.
     #[arg(long, value_name = "EVENT[:OPTIONS]")]
@@ -602,15 +598,6 @@ impl Plan<'_> {
     }
 
     fn warn_of_autonomy(&self, status: &v1::ExperimentStatus) {
-        let started = status.experiment.clone().unwrap_or_default();
-        if self.args.autopilot && started.bandit.is_none() {
-            progress(
-                "warning: it started below feature level 7, so it is a Thompson bandit, which decides later; see: featureops upgrade plan",
-            );
-        }
-        if started.duration_seconds != self.experiment.duration_seconds {
-            progress("warning: the server ignored --duration, because it runs an older release");
-        }
         if let Some(levels) = status
             .autonomy
             .filter(|levels| self.args.autopilot && levels.growth() < AutonomyLevel::A5Autopilot)
@@ -745,7 +732,7 @@ impl Plan<'_> {
             let names: Vec<String> = self
                 .telemetry
                 .iter()
-                .map(featureops_guard::wording::name)
+                .map(featureops_guard::report::plain_readings::name)
                 .collect();
 
             page.line(

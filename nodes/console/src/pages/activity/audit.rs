@@ -287,7 +287,9 @@ fn detail(record: &v1::AuditRecord) -> Html {
         _ => Some(with_reason_apart(&detail).unwrap_or(detail)),
     };
 
-    ui::prose(&text::sentence(&with_labels(&readable.unwrap_or_default())))
+    ui::prose(&text::capitalized(&with_labels(
+        &readable.unwrap_or_default(),
+    )))
 }
 
 /// A change's detail runs its summary, which is one sentence, and its reason together.

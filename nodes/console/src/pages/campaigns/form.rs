@@ -1,6 +1,6 @@
 //! Creating a campaign.
 
-use featureops_proto::internal::levels;
+use featureops_text::internal::variant;
 use v1::campaign::State;
 use v1::{AutonomyLevel, ValueType};
 
@@ -64,13 +64,13 @@ pub async fn show_form(cx: &Context) -> Result<Page> {
     let is_suggested = |name: &str| {
         let mut blocked = earlier().flat_map(|campaign| &campaign.blocked);
         name != flag.safe_variant()
-            && !names::is_generated(name)
+            && !variant::is_generated(name)
             && blocked.all(|variant| variant.variant != name)
     };
     let today = flag
         .variants
         .get(flag.default_variant())
-        .and_then(names::of_value);
+        .and_then(variant::of_value);
 
     let form = cx.post(html! {
         (hidden("flag", &flag_key))
@@ -158,7 +158,7 @@ pub async fn create(cx: &Context) -> Result<Outcome> {
 
     let create = Operation::CreateCampaign(v1::CreateCampaignRequest {
         campaign: Some(campaign),
-        require_variants: cx.caller.feature_level >= levels::ADDED_IDEAS,
+        require_variants: true,
         ..Default::default()
     });
 

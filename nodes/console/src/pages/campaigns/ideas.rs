@@ -1,6 +1,7 @@
 //! The fields in which a person chooses a campaign's variants: the flag's own, and typed texts or prices.
 
 use featureops_analysis::run::stem_of;
+use featureops_text::internal::variant;
 use prost_types::Value;
 use v1::ValueType;
 
@@ -87,8 +88,8 @@ pub fn fields(
 
 /// A variant's text or price, with the name that a person gave it.
 pub fn label(name: &str, value: &Value) -> String {
-    match names::of_value(value) {
-        Some(text) if names::is_generated(name) || *value == Value::from(name) => text,
+    match variant::of_value(value) {
+        Some(text) if variant::is_generated(name) || *value == Value::from(name) => text,
         Some(text) => format!("{text} ({name})"),
         None => name.to_owned(),
     }

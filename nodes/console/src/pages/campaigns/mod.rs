@@ -3,7 +3,7 @@
 mod form;
 mod ideas;
 
-use featureops_proto::internal::levels;
+use featureops_text::internal::variant;
 pub use form::{create, show_form};
 use v1::campaign::State;
 
@@ -115,7 +115,7 @@ fn achievement(cx: &Context, campaign: &v1::Campaign) -> Html {
             @if !campaign.rounds.is_empty() {
                 (ui::method("What testing has cost", html! {
                     p {
-                        "The regret is " (text::percent(scores.regret))
+                        "The regret is " (text::measured_share(scores.regret))
                         ". That is how much of the metric was lost because not everyone got each round's best variant from its start."
                     }
                     @if let Some(predicted) = scores.predicted_lift {
@@ -151,11 +151,11 @@ fn unknown_gain(campaign: &v1::Campaign) -> &'static str {
 /// What the campaign is doing, with its times in the viewer's zone.
 fn activity(campaign: &v1::Campaign) -> Html {
     if let Some(timed) = &campaign.timed_status {
-        return html! { (text::sentence(&timed.lead)) " " (text::moment(timed.time)) };
+        return html! { (text::capitalized(&timed.lead)) " " (text::moment(timed.time)) };
     }
 
     // A paused campaign's status is stored text.
-    ui::prose(&text::sentence(&featureops_text::stored::display(
+    ui::prose(&text::capitalized(&featureops_text::stored::display(
         &campaign.status,
     )))
 }
@@ -216,7 +216,7 @@ fn actions(cx: &Context, campaign: &v1::Campaign, flag: &v1::Flag) -> Html {
         return html! {};
     }
     let is_paused = campaign.state() == State::Paused;
-    let may_add = cx.may(Role::Edit) && cx.caller.feature_level >= levels::ADDED_IDEAS;
+    let may_add = cx.may(Role::Edit);
     let (add_style, resume_style) = if campaign.needs_variants && may_add {
         ("primary", "")
     } else {
@@ -274,7 +274,7 @@ fn listed(title: &str, variants: &[v1::CampaignVariant]) -> Html {
 fn preview(variant: &v1::CampaignVariant) -> Html {
     html! {
         (variations::preview(variant.value.as_ref()))
-        @if !names::is_generated(&variant.variant) {
+        @if !variant::is_generated(&variant.variant) {
             " " span.tag { (variant.variant) }
         }
     }

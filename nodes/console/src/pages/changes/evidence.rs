@@ -108,7 +108,7 @@ pub fn advice(cx: &Context, review: &v1::ChangeReview) -> Html {
                     " to get an estimate."
                 }
             }
-            @let stages: Vec<String> = assessment.recommended_stages.iter().map(|stage| text::percent(stage.share)).collect();
+            @let stages: Vec<String> = assessment.recommended_stages.iter().map(|stage| text::measured_share(stage.share)).collect();
             @if stages.len() > 1 && last_stage(assessment).is_some_and(|stage| estimate(stage.affected_share) > 0.0) {
                 p.muted {
                     @if assessment.lowest_risk.is_none() {
@@ -183,7 +183,7 @@ fn figures(cx: &Context, assessment: &v1::ImpactAssessment, stage: &Stage) -> Ht
             let share = estimate(segment.affected_share);
             row![
                 format!("{} = {}", segment.attribute, segment.value),
-                chart::meter(share, &text::percent(share))
+                chart::meter(share, &text::measured_share(share))
             ]
         });
 
@@ -201,7 +201,7 @@ fn figures(cx: &Context, assessment: &v1::ImpactAssessment, stage: &Stage) -> Ht
 
     html! {
         dl.facts {
-            (fact("Users affected", text::estimate([share.low, share.estimate, share.high], text::percent)))
+            (fact("Users affected", text::estimate([share.low, share.estimate, share.high], text::measured_share)))
             @if has_learned_risk {
                 (fact("Chance of a rollback", text::probability(assessment.risk)))
             }

@@ -6,7 +6,7 @@ pub mod review;
 pub mod submit;
 pub mod timeline;
 
-use featureops_proto::internal::{levels, person};
+use featureops_proto::internal::person;
 use v1::change_request::State;
 
 use crate::pages::prelude::*;
@@ -170,7 +170,7 @@ fn comments(cx: &Context, change: &v1::ChangeRequest) -> Html {
         .any(|role| cx.may(role))
         || cx.may_request(&cx.environment);
     html! {
-        @if cx.has_teams() && (may_comment || !change.comments.is_empty()) {
+        @if may_comment || !change.comments.is_empty() {
             (card("Comments", html! {
                 @if !change.comments.is_empty() {
                     ul.feed {
@@ -241,9 +241,7 @@ pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Html> {
 
     let is_own = change.author.as_ref().is_some_and(|author| author.id == me);
     let is_one_person = |author: &v1::Principal| {
-        cx.caller.feature_level >= levels::ONE_PERSON
-            && author.kind() == v1::principal::Kind::Human
-            && person::is_same(&author.id, me)
+        author.kind() == v1::principal::Kind::Human && person::is_same(&author.id, me)
     };
     let is_author = is_own || change.author.as_ref().is_some_and(is_one_person);
     let is_pending = change.state() == State::Pending;

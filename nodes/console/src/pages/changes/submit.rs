@@ -4,8 +4,6 @@ use featureops_proto::internal::operation::{RESUME_CAMPAIGN, STOP_CAMPAIGN};
 use prost::Message as _;
 use v1::change_request::State;
 
-use featureops_proto::internal::levels;
-
 use crate::pages::prelude::*;
 use crate::session::fingerprint;
 
@@ -103,19 +101,6 @@ impl Change {
 
     /// Goes on to `path` if the change was applied or scheduled, and otherwise to the change.
     pub async fn submit(self, cx: &Context, path: &str, notice: &str) -> Result<Outcome> {
-        if !cx.has_changes() {
-            for operation in self
-                .0
-                .operations
-                .into_iter()
-                .filter_map(|step| step.request)
-            {
-                write_directly(cx, operation).await?;
-            }
-
-            return cx.done_at(path, notice);
-        }
-
         let mut change = self.0;
         let mut etag = String::new();
         if let Some(earlier) = super::amend::requested(cx).await? {
@@ -239,7 +224,7 @@ pub async fn direct_or_request(
     change.submit(cx, &cx.path, notice).await
 }
 
-/// Without a change request, as below feature level 5.
+/// Without a change request.
 async fn write_directly(cx: &Context, operation: Operation) -> Result<()> {
     macro_rules! write {
         ($($variant:ident $kind:ident, $handler:ident.$method:ident, |$request:ident| $name:expr;)*) => {
@@ -266,7 +251,7 @@ pub fn reason(cx: &Context) -> Html {
     html! {
         @if cx.requires_approval || cx.may_request(&cx.environment) && !cx.may(Role::Edit) {
             (field.required().hint("Nothing changes until another person approves."))
-        } @else if cx.has_changes() {
+        } @else {
             (field.example("Optional"))
         }
     }
@@ -297,11 +282,9 @@ pub fn confirmation(
     more: Html,
 ) -> Html {
     let reason = cx.field("reason", "Reason");
-    let is_switch =
-        cx.segment(2) == "release" && cx.caller.feature_level >= levels::STRICT_APPROVAL;
+    let is_switch = cx.segment(2) == "release";
     let has_edits = preview.review.iter().any(|review| !review.diff.is_empty());
-    let can_end =
-        is_switch || can_schedule && has_edits && cx.caller.feature_level >= levels::MERGED_LISTS;
+    let can_end = is_switch || can_schedule && has_edits;
     let is_set = has_times(cx) || cx.form.get("request_approval").is_some();
     let options = match (can_schedule, preview.needs_approval) {
         (true, true) => "Schedule",
@@ -321,24 +304,22 @@ pub fn confirmation(
             }
             (hidden("reviewed", &reviewed(preview)))
             div.confirm {
-                @if cx.has_changes() {
-                    (if preview.needs_approval { reason.hint("For the reviewer. Nothing changes until another person approves.") } else { reason.example("Optional") })
-                    @if preview.needs_approval && cx.has_teams() {
-                        (cx.field("reviewer", "Ask to review").example("Optional: an email address or a token's name"))
-                    }
-                    @if !options.is_empty() {
-                        details open[is_set] {
-                            summary { (options) }
-                            div.stack {
-                                @if can_schedule {
-                                    (cx.field("apply_time", "Apply on").kind("datetime-local").hint("Leave empty to apply it as soon as possible."))
-                                }
-                                @if can_end {
-                                    (cx.field("end_time", "Take it back on").kind("datetime-local").hint("Leave empty to keep it."))
-                                }
-                                @if !preview.needs_approval {
-                                    (cx.checkbox("request_approval", "on", "Ask another person to approve it first", false))
-                                }
+                (if preview.needs_approval { reason.hint("For the reviewer. Nothing changes until another person approves.") } else { reason.example("Optional") })
+                @if preview.needs_approval {
+                    (cx.field("reviewer", "Ask to review").example("Optional: an email address or a token's name"))
+                }
+                @if !options.is_empty() {
+                    details open[is_set] {
+                        summary { (options) }
+                        div.stack {
+                            @if can_schedule {
+                                (cx.field("apply_time", "Apply on").kind("datetime-local").hint("Leave empty to apply it as soon as possible."))
+                            }
+                            @if can_end {
+                                (cx.field("end_time", "Take it back on").kind("datetime-local").hint("Leave empty to keep it."))
+                            }
+                            @if !preview.needs_approval {
+                                (cx.checkbox("request_approval", "on", "Ask another person to approve it first", false))
                             }
                         }
                     }

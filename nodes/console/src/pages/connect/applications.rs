@@ -1,6 +1,5 @@
 //! The applications that call nodes and relays: their list, and the wait for a new one.
 
-use featureops_proto::internal::levels;
 use featureops_proto::unix_ms;
 use v1::application::Mode;
 
@@ -10,7 +9,6 @@ use crate::pages::prelude::*;
 const CONNECTED_MS: i64 = 5 * 60_000;
 const CONNECTED_MAX: usize = 3;
 const UNKNOWN_KEYS_MAX: usize = 3;
-const NO_RECORD: &str = "Applications are listed once every node runs this release and the cluster's feature level is raised.";
 
 /// An application that gave no name goes by its token's.
 fn name(application: &v1::Application) -> String {
@@ -69,15 +67,9 @@ fn gaps(cx: &Context, listed: &v1::ListApplicationsResponse) -> Html {
 
 pub async fn list(cx: &Context) -> Result<Page> {
     let request = cx.current_page::<v1::ListApplicationsRequest>(PAGE_SIZE);
-    let content = match cx.read(request).await {
-        Ok(listed) => listing(cx, &listed),
-        Err(status) if status.code() == tonic::Code::FailedPrecondition => {
-            card("", ui::empty("The cluster keeps no list yet", NO_RECORD))
-        }
-        Err(status) => return Err(status),
-    };
+    let listed = cx.read(request).await?;
 
-    Ok(Page::new("Connected apps", content)
+    Ok(Page::new("Connected apps", listing(cx, &listed))
         .summary(format!(
             "The applications that read flags or sent events in {} in the last 30 days.",
             cx.environment
@@ -143,17 +135,16 @@ pub async fn status(cx: &Context, token: &str, key: &str) -> Result<Html> {
         .collect();
     connected.sort_by_key(|application| std::cmp::Reverse(seen_ms(application)));
 
-    // A flag's uses may be those of other applications. Without a list of applications, they are all that is known.
-    let has_list = cx.caller.feature_level >= levels::RECORDED_USES;
     let is_waiting = connected.is_empty();
-    let reads = if token.is_empty() || !is_waiting || !has_list {
+    // A flag's uses may be those of other applications.
+    let reads = if token.is_empty() || !is_waiting {
         reads(cx, key).await?
     } else {
         html! {}
     };
 
     Ok(html! {
-        @if is_waiting && has_list {
+        @if is_waiting {
             (waiting(token))
             (gaps(cx, &listed))
         }

@@ -7,7 +7,6 @@ pub mod applications;
 pub mod events;
 mod snippets;
 
-use featureops_proto::internal::levels;
 use snippets::{LANGUAGES, Language, Values};
 use v1::list_flag_matches_request::Order;
 
@@ -36,28 +35,10 @@ struct Issued {
     is_for_browsers: bool,
 }
 
-async fn most_used(cx: &Context, summaries: bool) -> Result<v1::ListFlagMatchesResponse> {
-    let request = v1::ListFlagMatchesRequest {
-        parent: cx.parent(),
-        order: Order::MostUsed.into(),
-        page_size: 1,
-        summaries,
-        ..Default::default()
-    };
-    cx.read_or_empty(request).await
-}
-
 /// Whether an application has read this environment's flags lately.
 pub async fn is_connected(cx: &Context) -> Result<bool> {
     let request = cx.first_page::<v1::ListApplicationsRequest>(1);
-    if !cx.read_or_empty(request).await?.applications.is_empty() {
-        return Ok(true);
-    }
-
-    // Older nodes and relays count evaluations, but report no applications.
-    let summaries = most_used(cx, true).await?.summaries;
-    let mut usages = summaries.into_iter().filter_map(|summary| summary.usage);
-    Ok(usages.any(|usage| usage.last_use_time.is_some() || usage.hidden_clients))
+    Ok(!cx.read_or_empty(request).await?.applications.is_empty())
 }
 
 /// The flag that the address names, or else the most used one.
@@ -69,7 +50,13 @@ async fn subject(cx: &Context) -> Result<Subject> {
         return Ok(Subject { key, flag });
     }
 
-    let flag = most_used(cx, false).await?.flags.pop();
+    let most_used = v1::ListFlagMatchesRequest {
+        parent: cx.parent(),
+        order: Order::MostUsed.into(),
+        page_size: 1,
+        ..Default::default()
+    };
+    let flag = cx.read_or_empty(most_used).await?.flags.pop();
     let key = flag
         .as_ref()
         .map_or(EXAMPLE_FLAG, |flag| key_of(&flag.name));
@@ -217,7 +204,7 @@ fn new_token(cx: &Context, issued: &Issued) -> Html {
             }
         }
         @for warning in &issued.warnings {
-            p.banner.warning { (text::sentence(warning)) "." }
+            p.banner.warning { (text::capitalized(warning)) "." }
         }
     }
 }
@@ -243,9 +230,8 @@ fn language_steps(
         key: &subject.key,
         flag: subject.flag.as_ref(),
     };
-    let is_hidden_from_browsers = language.is_for_browsers()
-        && cx.caller.feature_level >= levels::STRICT_APPROVAL
-        && values.flag.is_some_and(|flag| !flag.for_clients);
+    let is_hidden_from_browsers =
+        language.is_for_browsers() && values.flag.is_some_and(|flag| !flag.for_clients);
     let settings = format!("flags/{}/settings", subject.key);
 
     html! {

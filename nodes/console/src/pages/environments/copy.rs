@@ -36,8 +36,7 @@ impl Copying {
 
     /// The number of named users whose variant a copy can bring along.
     async fn new_users(&self, cx: &Context) -> Result<usize> {
-        let level = featureops_proto::internal::levels::REQUESTED_COPIES;
-        if self.flag.is_empty() || cx.caller.feature_level < level {
+        if self.flag.is_empty() {
             return Ok(0);
         }
         let source = super::flag_in(cx, &self.from, &self.flag).await?;

@@ -208,11 +208,9 @@ async fn audience_fields(cx: &Context, draft: &v1::Experiment) -> Result<Html> {
     };
 
     Ok(html! {
-        @if cx.has_changes() {
-            div.fields {
-                (cx.field("audience", "Who takes part").initial(&draft.audience).hint("A segment. Users who match one of the flag's rules never do.").select(choices("Everyone", segments.iter().map(|segment| &segment.name).collect())))
-                (cx.field("unit", "Randomize by").initial(&draft.unit_attribute).example("The user's key").hint("An attribute such as accountId, so that its users get one variant."))
-            }
+        div.fields {
+            (cx.field("audience", "Who takes part").initial(&draft.audience).hint("A segment. Users who match one of the flag's rules never do.").select(choices("Everyone", segments.iter().map(|segment| &segment.name).collect())))
+            (cx.field("unit", "Randomize by").initial(&draft.unit_attribute).example("The user's key").hint("An attribute such as accountId, so that its users get one variant."))
         }
         @if !layers.is_empty() {
             div.fields {

@@ -185,7 +185,7 @@ fn rows(
     let is_rate = metric.kind() == v1::metric::Kind::Proportion;
     let format = |value: f64| {
         if is_rate {
-            text::percent(value)
+            text::measured_share(value)
         } else {
             cx.amount(key_of(&metric.name), value)
         }

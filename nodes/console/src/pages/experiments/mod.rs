@@ -345,7 +345,7 @@ fn actions(
 /// Who gets the experiment's variants while it is paused, and whether it is guarded then.
 fn who_is_served(cx: &Context, experiment: &v1::Experiment) -> String {
     let name_of = |variant: &str| cx.variant_name(variant);
-    featureops_text::internal::pause::who_is_served(experiment, cx.caller.feature_level, name_of)
+    featureops_text::internal::pause::who_is_served(experiment, name_of)
 }
 
 /// The analysis in the summary of an ended experiment, once that is final.

@@ -19,7 +19,7 @@ pub fn show(
             }
         };
         let p_value = featureops_text::internal::result::p_text(finding.adjusted_p_value);
-        row![segment, cx.variant_name(&finding.variant), text::percent(finding.share), difference(finding.effect), difference(finding.others_effect), p_value]
+        row![segment, cx.variant_name(&finding.variant), text::measured_share(finding.share), difference(finding.effect), difference(finding.others_effect), p_value]
     });
 
     let result = analysis
@@ -31,7 +31,7 @@ pub fn show(
         .first()
         .map(|first| cx.names.segment_text(&search, first));
     let empty = if !search.unavailable.is_empty() {
-        text::sentence(&search.unavailable)
+        text::capitalized(&search.unavailable)
     } else if search.units == 0 {
         "This result was not searched for segments. You can still break it down above.".to_owned()
     } else {

@@ -22,7 +22,7 @@ pub async fn show(
                 } else {
                     ui::badge(Tone::Good, "Ready")
                 },
-                ui::prose(&text::sentence(&point.text))
+                ui::prose(&text::capitalized(&point.text))
             ]
         });
 

@@ -116,7 +116,7 @@ pub fn notice(point: &Point) -> Html {
 }
 
 pub fn sentence(point: &Point) -> Html {
-    html! { (ui::prose(&text::sentence(&point.text))) "." }
+    html! { (ui::prose(&text::capitalized(&point.text))) "." }
 }
 
 /// The checklist's points about starting.

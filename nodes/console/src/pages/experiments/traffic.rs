@@ -15,9 +15,7 @@ pub fn dialogs(cx: &Context, experiment: &v1::Experiment) -> Html {
                 }
             }
             (ui::field_error(cx.error_of("weight")))
-            @if cx.has_changes() {
-                (cx.checkbox("new_users_only", "on", "Only for new users", true))
-            }
+            (cx.checkbox("new_users_only", "on", "Only for new users", true))
             p.muted {
                 "If users who have joined are moved too, the results start again. A variant with 0% stays out until you give it a share again."
             }

@@ -80,7 +80,7 @@ fn rules(suggested: &[v1::Rule]) -> Html {
     html! {
         ol.bullets {
             @for rule in suggested {
-                li { (text::sentence(&words::rule(rule))) }
+                li { (text::capitalized(&words::rule(rule))) }
             }
         }
     }
@@ -292,7 +292,7 @@ fn groups(heading: &str, groups: &[v1::UpliftSegment], format: Format<'_>) -> Ht
             text::count(group.users.into()),
             text::estimate(effect, format),
             axis.bar(effect, Tone::Info),
-            text::percent(group.targeted)
+            text::measured_share(group.targeted)
         ]
     });
     axis.table(

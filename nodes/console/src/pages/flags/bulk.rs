@@ -112,7 +112,7 @@ impl Task {
             Action::Archive | Action::Restore => self.noun(),
             Action::Tag | Action::Untag => "tags",
         };
-        text::sentence(&format!("{subject} {}", self.participle()))
+        text::capitalized(&format!("{subject} {}", self.participle()))
     }
 
     fn explanation(&self) -> String {
@@ -182,11 +182,9 @@ fn confirmation(cx: &Context, task: &Task, plans: &Plans) -> Html {
 
     html! {
         div.confirm {
-            @if cx.has_changes() {
-                (cx.field("reason", "Reason").example("Optional").hint(hint))
-                @if !all_need_approval {
-                    (ui::folded("Ask for approval", cx.checkbox("request_approval", "on", "Ask another person to approve it first", false)))
-                }
+            (cx.field("reason", "Reason").example("Optional").hint(hint))
+            @if !all_need_approval {
+                (ui::folded("Ask for approval", cx.checkbox("request_approval", "on", "Ask another person to approve it first", false)))
             }
             div.actions { (submit("save", &label, "primary")) }
         }
@@ -254,7 +252,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         return cx.done_at("flags", &notice);
     }
 
-    let result = answer.table(&text::sentence(task.participle()));
+    let result = answer.table(&text::capitalized(task.participle()));
     Ok(Outcome::Show(html! {
         div.narrow { (card(&task.title(), result)) }
     }))

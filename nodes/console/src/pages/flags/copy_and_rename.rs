@@ -1,7 +1,6 @@
 //! Duplicating a flag, and renaming a variant that its rules use.
 
 use featureops_proto::internal::flag::{clear_maps, definition, off_variant};
-use featureops_proto::internal::levels;
 use featureops_text::internal::everywhere::remove_audience_rule;
 use v1::rule::Serve;
 
@@ -37,14 +36,13 @@ pub fn show(cx: &Context, flag: &v1::Flag) -> Html {
 }
 
 /// The definition of a duplicate: it is off, and its percentages choose other users.
-fn copy_of(original: &v1::Flag, key: &str, feature_level: u32) -> v1::Flag {
+fn copy_of(original: &v1::Flag, key: &str) -> v1::Flag {
     let safe = original.safe_variant.as_ref();
     let is_safe_on = safe.is_some() && off_variant(original).is_some_and(|off| Some(off) != safe);
-    let disabled_serves_off = is_safe_on && feature_level >= levels::EXACT_UNDO;
     let mut flag = v1::Flag {
         disabled: true,
-        disabled_serves_safe: safe.is_some() && (!is_safe_on || disabled_serves_off),
-        disabled_serves_off,
+        disabled_serves_safe: safe.is_some(),
+        disabled_serves_off: is_safe_on,
         ..definition(original)
     };
 
@@ -78,7 +76,7 @@ pub async fn duplicate(cx: &Context) -> Result<Outcome> {
     let key = cx.form.key("new_key")?;
     let flag = v1::Flag {
         name: cx.name("flags", &key),
-        ..copy_of(&original, &key, cx.caller.feature_level)
+        ..copy_of(&original, &key)
     };
 
     super::create::check_free(cx, &flag.name).await?;
@@ -214,7 +212,7 @@ mod tests {
                 ..Default::default()
             };
 
-            let copy = copy_of(&original, "basket", levels::NEWEST);
+            let copy = copy_of(&original, "basket");
             assert_eq!(fixed_variant(&copy).unwrap(), "off");
             assert_eq!(copy.rules, split("basket.cart"));
         }

@@ -217,7 +217,6 @@ impl Plans {
             reason: cx.form.text("reason"),
             apply_time: cx.form.time("apply_time")?,
             request_approval: cx.form.get("request_approval").is_some(),
-            feature_level: cx.caller.feature_level,
         };
 
         let mut fates = Vec::new();

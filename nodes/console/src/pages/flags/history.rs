@@ -92,7 +92,7 @@ fn entry(
 ) -> Html {
     let before = older.iter().find_map(|older| older.definition.as_ref());
 
-    // Below feature level 10, only the flag has the kill switch's reason, and only while it is on.
+    // A stored version may lack the kill switch's reason. The flag has it while the switch is on.
     let trip = flag
         .trip
         .as_ref()

@@ -2,7 +2,6 @@
 //!
 //! The API calls both a trip. The console tells them apart, and never uses that word.
 
-use featureops_proto::internal::levels;
 use featureops_proto::internal::names as resource_names;
 
 use crate::consequences;
@@ -87,8 +86,7 @@ fn undo_dialog(cx: &Context, flag: &v1::Flag, style: &str, warnings: Option<Vec<
     let may_only_request = !cx.may(Role::Operate)
         && cx.may(Role::Member)
         && cx.may_request(&cx.environment)
-        && cx.may_change(&flag.team)
-        && cx.caller.feature_level >= levels::INTENT;
+        && cx.may_change(&flag.team);
     let label = match (is_on(flag), may_only_request) {
         (true, false) => "Undo kill switch",
         (true, true) => "Request to undo kill switch",
@@ -149,7 +147,7 @@ pub async fn button(cx: &Context, flag: &v1::Flag) -> Result<Html> {
                 "Everyone in " strong { (cx.environment) } " gets " (ui::chip(safe))
                 " at once, until a person undoes the kill switch. It needs no approval."
             }
-        } @else if cx.requires_approval && cx.caller.feature_level >= levels::STRICT_APPROVAL {
+        } @else if cx.requires_approval {
             p {
                 "This flag has no safe variant. Everyone gets the variant that is false or, without one, the fallback value in their code."
             }
@@ -224,9 +222,9 @@ async fn reach(cx: &Context, flag: &v1::Flag) -> Html {
         .await
     {
         Ok(found) => html! {
-            p { (text::sentence(&reach::summary(&found))) "." }
+            p { (text::capitalized(&reach::summary(&found))) "." }
             @for line in reach::unconfirmed(&found) {
-                p { strong { (text::sentence(&line)) "." } }
+                p { strong { (text::capitalized(&line)) "." } }
             }
         },
         Err(_) => {

@@ -188,7 +188,7 @@ async fn selectable(cx: &Context, found: &v1::ListFlagMatchesResponse) -> Result
     let schedules = changes::schedules(cx, "").await?;
     let requests = changes::pending(cx, "").await?;
     let environments = crate::pages::environments::shown(cx, ENVIRONMENTS_MAX);
-    let may_select = cx.has_changes() && cx.may(Role::Edit);
+    let may_select = cx.may(Role::Edit);
     let are_archived = cx.form.choice("filter") == Filter::Archived as i32;
     let coming = |key: &str| {
         html! {

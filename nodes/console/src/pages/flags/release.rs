@@ -1,14 +1,12 @@
 //! The Release button: a guarded rollout, a share or an experiment.
 
 use featureops_proto::internal::flag::{off_variant, on_variant};
-use featureops_proto::internal::levels;
 
 use super::rollout;
 use crate::pages::prelude::*;
 use crate::pages::{conditions, experiments};
 
 pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Html> {
-    let has_rollouts = cx.caller.feature_level >= levels::ROLLOUTS;
     let way =
         |value, is_chosen, title, detail| ui::option_card("way", value, is_chosen, title, detail);
 
@@ -18,17 +16,11 @@ pub async fn dialog(cx: &Context, flag: &v1::Flag) -> Result<Html> {
         dialog #release .stack popover closedby="any" aria-label="Release" data-reopen[cx.action() == "rollout-start" && cx.problem.get().is_some()] {
             h2 { "Release " (names::of_flag(flag)) " in " (ui::environment(&cx.environment)) }
             div.options role="radiogroup" aria-label="Way to release" {
-                @if has_rollouts {
-                    (way("rollout", true, "Guarded rollout", "Grows in stages, and rolls back on harm."))
-                }
-                @if cx.has_changes() {
-                    (way("share", false, "Share", "A fixed percentage, until you change it."))
-                }
-                (way("experiment", !has_rollouts, "Experiment", "Measures the effect on a metric."))
+                (way("rollout", true, "Guarded rollout", "Grows in stages, and rolls back on harm."))
+                (way("share", false, "Share", "A fixed percentage, until you change it."))
+                (way("experiment", false, "Experiment", "Measures the effect on a metric."))
             }
-            @if has_rollouts {
-                div.way-rollout { (rollout::start_form(cx, flag).await?) }
-            }
+            div.way-rollout { (rollout::start_form(cx, flag).await?) }
             (conditions::Known::of_users(cx).await?.suggestions_for_dialog())
             div.way-share { (share_form(cx, flag)) }
             div.way-experiment { (experiments::create::short_form(cx, flag).await?) }

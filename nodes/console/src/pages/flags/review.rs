@@ -1,7 +1,6 @@
 //! The step between editing a flag and saving it: the review, the predicted impact and conflicts.
 
 use featureops_proto::internal::flag::{FIELDS, copy, definition, differing, set_fields};
-use featureops_proto::internal::levels;
 use featureops_text::three_way::{self, Merged, Sides};
 
 use super::rule_form::RuleForm;
@@ -107,8 +106,7 @@ async fn restoring(cx: &Context, current: &v1::Flag) -> Result<Option<Operation>
         ..current.clone()
     };
 
-    let restores = !paths.is_empty() && cx.has_changes();
-    Ok(restores.then(|| {
+    Ok((!paths.is_empty()).then(|| {
         Operation::SetFlag(set_fields(
             flag,
             Vec::from_iter(paths),
@@ -119,9 +117,6 @@ async fn restoring(cx: &Context, current: &v1::Flag) -> Result<Option<Operation>
 
 /// The ends of the flag's timed changes that have begun. A form without changes can move one.
 async fn movable_ends(cx: &Context) -> Result<Vec<v1::Schedule>> {
-    if cx.caller.feature_level < levels::MERGED_LISTS {
-        return Ok(Vec::new());
-    }
     let pending = crate::pages::changes::schedules(cx, cx.key()).await?;
     Ok(featureops_text::internal::timed::running_ends(pending))
 }

@@ -1,7 +1,6 @@
 //! A flag's rollout: starting it, its stages and evidence, and the buttons that steer it.
 
 use featureops_guard::course::has_lost_share;
-use featureops_proto::internal::levels;
 use featureops_proto::internal::stages::{effective_stages, stages_option};
 use featureops_text::internal::review::parse_stages;
 use v1::change_rollout_request::Action;
@@ -87,9 +86,7 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Html> {
             (release::variant_field(cx, flag, "rollout_variant"))
         }
         (release::audience_fields(cx, "rollout_audience", "rollout_by"))
-        @if cx.caller.feature_level >= levels::ROLLOUT_COURSE {
-            (cx.field("rollout_on_harm", "If it does harm").select([("undo", "Undo only this rollout"), ("trip", "Give everyone the safe variant")]))
-        }
+        (cx.field("rollout_on_harm", "If it does harm").select([("undo", "Undo only this rollout"), ("trip", "Give everyone the safe variant")]))
         (cx.checkbox("rollout_by_time", "on", "Advance by time alone, without the default guardrails", false))
         (change::reason(cx))
         @if cx.action() == "rollout-start" {
@@ -343,7 +340,7 @@ async fn planned(cx: &Context, name: String) -> Result<v1::Rollout> {
         name,
         variant: cx.form.text("rollout_variant"),
         stages: stages
-            .map_err(|error| invalid("rollout_stages", text::sentence(&format!("{error}."))))?
+            .map_err(|error| invalid("rollout_stages", text::capitalized(&format!("{error}."))))?
             .unwrap_or_default(),
         conditions: release::audience(cx, "rollout_audience")?,
         attribute: cx.form.text("rollout_by"),

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use featureops_proto::internal::flag::has_whole_floats;
-use featureops_proto::internal::levels;
 use featureops_text::internal::everywhere::{Edit, Labels};
 use prost_types::value::Kind;
 use v1::{Purpose, ValueType};
@@ -129,20 +128,17 @@ pub fn display_name_field(cx: &Context, initial: &str) -> Html {
         .initial(initial)
         .example("New checkout")
         .hint("Optional. Pages show it instead of the key.");
-    html! {
-        @if cx.has_display_names() {
-            (field)
-        }
-    }
+    html! { (field) }
 }
 
 /// The checkbox for `for_clients`.
 pub fn client_field(cx: &Context, is_set: bool) -> Html {
-    html! {
-        @if cx.caller.feature_level >= levels::STRICT_APPROVAL {
-            (cx.checkbox("client", "yes", "Browsers and apps may see this flag", is_set))
-        }
-    }
+    cx.checkbox(
+        "client",
+        "yes",
+        "Browsers and apps may see this flag",
+        is_set,
+    )
 }
 
 pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Html> {

@@ -49,7 +49,7 @@ pub fn toggle_at(cx: &Context, environment: &str, flag: &v1::Flag, kind: Kind) -
     let key = key_of(&flag.name);
     let to = direction(kind);
     let is_on = to == Some("off");
-    let may_switch = cx.has_changes() && cx.may_request(environment) && cx.may_change(&flag.team);
+    let may_switch = cx.may_request(environment) && cx.may_change(&flag.team);
     html! {
         @match to.filter(|_| may_switch) {
             Some(to) => a.switch.on[is_on] data-sheet href=(url(environment, key, to)) aria-label={ "Turn " (to) " " (key) " in " (environment) } {},

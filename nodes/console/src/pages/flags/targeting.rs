@@ -2,7 +2,6 @@
 
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::plain_condition;
-use featureops_proto::internal::levels;
 use featureops_text::internal::serving::sentence;
 
 use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix, shares_field};
@@ -25,7 +24,7 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
     let disabled_serves_safe = if disabled == flag.disabled {
         flag.disabled_serves_safe
     } else {
-        disabled && cx.has_changes() && flag.safe_variant.is_some()
+        disabled && flag.safe_variant.is_some()
     };
 
     let mut edited = v1::Flag {
@@ -428,7 +427,7 @@ fn rule_fields(
         fieldset.stack.rule-fields aria-label={ "Rule " (index + 1) } {
             div.lints data-check=(name("lints")) {
                 @for finding in lints.iter().filter(|finding| is_about(finding, index)) {
-                    p.banner.warning { (text::sentence(&finding.message)) "." }
+                    p.banner.warning { (text::capitalized(&finding.message)) "." }
                 }
             }
             (conditions::rows(cx, known, &prefix(index), &rule.conditions, "This rule matches everyone."))
@@ -442,7 +441,7 @@ fn rule_fields(
             div.fields.indented data-when=(name("serve")) data-is="ramp" { (ramp_fields(flag, rule, &name)) }
             div.indented { (ui::field_error(cx.error_of(&name("serve")))) }
             div.rule-foot {
-                (conditions::more_options(&rule.id, &prefix(index), &rule.conditions, rare_fields(cx, rule, &name)))
+                (conditions::more_options(&rule.id, &prefix(index), &rule.conditions, rare_fields(rule, &name)))
                 div.actions {
                     button.quiet name="action" value={ "raise:" (index) } disabled[index == 0] aria-label="Move up" { "↑" }
                     button.quiet name="action" value={ "raise:" (index + 1) } disabled[index + 1 == total] aria-label="Move down" { "↓" }
@@ -454,8 +453,7 @@ fn rule_fields(
 }
 
 /// The settings that most rules do without.
-fn rare_fields(cx: &Context, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Html {
-    let has_names = cx.caller.feature_level >= levels::STRICT_APPROVAL;
+fn rare_fields(rule: &RuleForm, name: &dyn Fn(&str) -> String) -> Html {
     let example = if is_numbered(&rule.id) {
         "Optional"
     } else {
@@ -465,12 +463,8 @@ fn rare_fields(cx: &Context, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> 
     html! {
         label.field {
             span { "Rule name" }
-            @if has_names {
-                input name=(name("name")) value=(rule.name) placeholder=(example) autocomplete="off";
-                (hidden(&name("id"), &rule.id))
-            } @else {
-                input name=(name("id")) value=(rule.id) autocomplete="off";
-            }
+            input name=(name("name")) value=(rule.name) placeholder=(example) autocomplete="off";
+            (hidden(&name("id"), &rule.id))
         }
         label.check data-when=(name("serve")) data-is="split" {
             input type="checkbox" name=(name("sticky")) checked[rule.sticky];
@@ -483,7 +477,6 @@ fn rare_fields(cx: &Context, rule: &RuleForm, name: &dyn Fn(&str) -> String) -> 
 fn share_fields(cx: &Context, flag: &v1::Flag, rule: &RuleForm, index: usize) -> Html {
     let name = |field: &str| format!("{}.{field}", prefix(index));
     let error = cx.error_of(&shares_field(index));
-    let can_split_by = cx.caller.feature_level >= levels::STRICT_APPROVAL;
 
     // The default comes last, as after "+ Add percentage".
     let mut unused: Vec<&String> = flag
@@ -513,11 +506,9 @@ fn share_fields(cx: &Context, flag: &v1::Flag, rule: &RuleForm, index: usize) ->
         }
         output.total { "Total: " (text::share(rule.total())) }
         (ui::field_error(error))
-        @if can_split_by {
-            label.field {
-                span { "Split by" }
-                input name=(name("by")) value=(rule.attribute) placeholder="The user. Or an attribute, as accountId";
-            }
+        label.field {
+            span { "Split by" }
+            input name=(name("by")) value=(rule.attribute) placeholder="The user. Or an attribute, as accountId";
         }
     }
 }

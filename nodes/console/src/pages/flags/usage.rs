@@ -34,7 +34,7 @@ pub async fn show(cx: &Context) -> Result<Html> {
         let share = *count as f64 / usage.evaluations as f64;
         rows.push(row![
             chart::swatch(index, label),
-            chart::meter(share, &text::percent(share)),
+            chart::meter(share, &text::measured_share(share)),
             text::count(*count)
         ]);
     }

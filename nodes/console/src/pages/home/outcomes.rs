@@ -111,13 +111,13 @@ fn was_stopped(incident: &v1::Incident) -> bool {
 }
 
 async fn of_incident(cx: &Context, incident: &v1::Incident) -> Result<Html> {
-    use featureops_guard::wording;
+    use featureops_guard::report::plain_readings as wording;
     cx.read_flag_names(vec![&incident.flag]).await?;
 
     let title = format!("Stopped {}", cx.flag_name(&incident.flag));
     let incident = &crate::pages::incidents::named(cx, incident);
     let finding = wording::leading(&incident.findings).map_or_else(
-        || featureops_guard::text::headline(incident),
+        || featureops_guard::report::incident_summary::headline(incident),
         wording::finding,
     );
     let protected = html! {

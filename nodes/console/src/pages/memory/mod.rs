@@ -238,8 +238,8 @@ pub async fn patterns(cx: &Context) -> Result<Page> {
 
     let bins = bins.map(|bin| {
         row![
-            text::percent(bin.predicted),
-            chart::meter(bin.observed, &text::percent(bin.observed)),
+            text::measured_share(bin.predicted),
+            chart::meter(bin.observed, &text::measured_share(bin.observed)),
             bin.forecasts
         ]
     });
@@ -325,7 +325,7 @@ fn group_name(group: &v1::MemoryGroup) -> String {
     if group.pattern.is_empty() {
         "All".to_owned()
     } else {
-        text::sentence(&group.pattern.replace('-', " "))
+        text::capitalized(&group.pattern.replace('-', " "))
     }
 }
 

@@ -170,9 +170,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                     (cx.field("key", "Key").example("purchase").required())
                 }
                 div.fields {
-                    @if cx.has_display_names() {
-                        (cx.field("display_name", "Display name").initial(&metric.display_name).example("Revenue per user").hint("Optional. Pages show it instead of the key."))
-                    }
+                    (cx.field("display_name", "Display name").initial(&metric.display_name).example("Revenue per user").hint("Optional. Pages show it instead of the key."))
                     (cx.field("unit", "Unit or currency").initial(&metric.unit).example("EUR").hint("Optional, such as EUR, $ or ms. A rate needs none."))
                 }
                 (cx.field("description", "Description").initial(&metric.description))
@@ -373,7 +371,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         }
 
         // Without a definition, a sum takes an event that lacks a value as 1.
-        if metric.kind() == Kind::Mean && metric.value_property.is_empty() && cx.has_changes() {
+        if metric.kind() == Kind::Mean && metric.value_property.is_empty() {
             "value".clone_into(&mut metric.value_property);
         }
     }

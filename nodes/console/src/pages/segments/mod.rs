@@ -378,7 +378,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             let steps: Vec<_> = tested
                 .steps
                 .iter()
-                .map(|step| format!("{}: {}", text::sentence(&step.subject), step.finding))
+                .map(|step| format!("{}: {}", text::capitalized(&step.subject), step.finding))
                 .collect();
 
             return Ok(Outcome::Show(ui::banner(tone, title, ui::bullets(&steps))));

@@ -2,6 +2,8 @@
 
 use std::collections::HashSet;
 
+use featureops_datafile::guess_delimiter;
+use featureops_proto::internal::byte_order_mark;
 use featureops_text::format::{count_text as count, plural};
 
 const KEYS_MAX: usize = 100_000;
@@ -95,15 +97,14 @@ fn rows(text: &str) -> Result<Vec<Vec<String>>, String> {
         text
     };
 
-    let delimiter = ['\t', ';']
-        .into_iter()
-        .find(|mark| first.contains(*mark))
-        .unwrap_or(',');
+    // `|` is no candidate, because identity providers issue keys such as `auth0|123`.
+    let mut candidates = b",;\t".to_vec();
+    candidates.retain(|candidate| first.as_bytes().contains(candidate));
 
     let mut reader = csv::ReaderBuilder::new()
         .has_headers(false)
         .flexible(true)
-        .delimiter(delimiter as u8)
+        .delimiter(guess_delimiter(text, &candidates))
         .trim(csv::Trim::All)
         .from_reader(text.as_bytes());
 
@@ -129,7 +130,7 @@ pub fn read(text: &str, column: &str) -> Result<List, String> {
         );
     }
 
-    let mut rows = rows(text.trim_start_matches(['\u{feff}', '\n', '\r']))?;
+    let mut rows = rows(byte_order_mark::strip(text).trim_start_matches(['\n', '\r']))?;
     if let [only] = rows.as_mut_slice()
         && !only.iter().any(|cell| is_heading(cell))
     {
@@ -247,6 +248,9 @@ mod tests {
                 vec!["007", "12"],
             ),
             ("x,u1\ny,u2", "2", vec!["u1", "u2"]),
+            ("\"Name; first\",user_id\nJo,u1", "", vec!["u1"]),
+            ("Name, first;user_id\nJo;u1", "", vec!["u1"]),
+            ("auth0|1\nauth0|2", "", vec!["auth0|1", "auth0|2"]),
         ] {
             assert_eq!(read(text, column).unwrap().keys, keys, "{text}");
         }

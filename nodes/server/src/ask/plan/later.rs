@@ -5,13 +5,11 @@
 
 use std::collections::BTreeSet;
 
-use featureops_automation::tasks::precondition;
 use featureops_automation::tasks::precondition::{END, STAGE, edited_rules};
 use featureops_core::definition::{changed, flag as definition};
 use featureops_core::rebase::changed_fields;
 use featureops_core::targeting::intent;
 use featureops_evaluation::lint;
-use featureops_proto::internal::levels;
 use featureops_proto::v1::{Flag, Rule, Schedule, ScheduleIntent, ScheduledChange, schedule};
 use featureops_text::format::key_of;
 use prost_types::FieldMask;
@@ -157,22 +155,13 @@ pub(super) fn keep_order(target: &Target, before: &Flag, after: &mut Flag) {
 }
 
 impl Planner<'_> {
-    /// Off without losing the rules, and schedules that write single rules, need feature level 5.
-    pub(super) fn can_switch(&self) -> bool {
-        self.caller.host.replica.read(|state| state.feature_level()) >= levels::CHANGE_REQUESTS
-    }
-
-    /// What a stage is meant to achieve, if the cluster stores that and the target is one audience.
+    /// What a stage is meant to achieve, if the target is one audience.
     pub(super) fn intent_of(&self, target: &Target, basis_points: u32) -> Option<ScheduleIntent> {
-        let level = self.caller.host.replica.read(|state| state.feature_level());
         let is_plain = target.audiences.len() == 1
             && !target.is_exclusive
             && target.exceptions.is_empty()
             && !self.request.restores;
-        let flag = self
-            .caller
-            .flag(&self.intent.flag)
-            .filter(|_| is_plain && level >= featureops_state::changes::INTENT_LEVEL)?;
+        let flag = self.caller.flag(&self.intent.flag).filter(|_| is_plain)?;
         let change = format!(
             "plan-{}-{:?}-{:x}",
             flag.flag_version,
@@ -197,26 +186,17 @@ impl Planner<'_> {
         let mut paths: BTreeSet<String> = changed_fields(&before, &after).into_iter().collect();
 
         // The flag may be switched until then.
-        if self.can_switch() && (paths.is_empty() || (after.disabled && !before.disabled)) {
+        if paths.is_empty() || (after.disabled && !before.disabled) {
             paths.extend(SWITCH.map(str::to_owned));
         }
-        if paths.is_empty() {
-            paths.insert("default_variant".to_owned());
-        }
-        let suffix = match () {
-            () if !self.can_switch() => precondition::suffix(
-                &before,
-                &after,
-                self.intent.action == featureops_language::Action::Disable,
-            ),
-            () if is_end => END.to_owned(),
-            () if self.intent.action == featureops_language::Action::Disable && after.disabled => {
-                String::new()
-            }
-            () => STAGE.to_owned(),
+        let suffix = if is_end {
+            END
+        } else if self.intent.action == featureops_language::Action::Disable && after.disabled {
+            ""
+        } else {
+            STAGE
         };
 
-        let has_base = self.can_switch() && paths.contains("rules");
         let forced = if paths.contains("forced") {
             after.forced
         } else {
@@ -224,11 +204,10 @@ impl Planner<'_> {
         };
 
         // With its name, a base is merged in all its fields, so that other people's overrides stay.
-        let level = self.caller.host.replica.read(|state| state.feature_level());
-        let base = if level >= levels::MERGED_LISTS && paths.contains("forced") {
+        let base = if paths.contains("forced") {
             Some(before)
         } else {
-            has_base.then(|| Flag {
+            paths.contains("rules").then(|| Flag {
                 rules: before.rules,
                 ..Flag::default()
             })
@@ -254,7 +233,7 @@ impl Planner<'_> {
 
         self.schedule_with(
             at,
-            &suffix,
+            suffix,
             description,
             schedule::Action::Change(change),
             intent,

@@ -196,10 +196,6 @@ impl Planner<'_> {
             Action::Disable if flag.disabled || !has_users && intent.start.is_none() => {
                 Some((flag.clone(), "Keep it off"))
             }
-            Action::Disable if !self.can_switch() => Some((
-                edited(flag, &Edit::TurnOn(target.share(&[], ALL)))?,
-                "Turn it off for everyone",
-            )),
             Action::Disable => {
                 let off = target.apply(flag, ALL)?;
                 let keeps_rules = off.disabled;
@@ -638,8 +634,6 @@ impl Planner<'_> {
             && intent.start.is_none()
             && self.request.lasts_hours.is_none()
             && !(intent.any && intent.audience.len() > 1)
-            && self.caller.host.replica.read(|state| state.feature_level())
-                >= featureops_state::rollouts::LEVEL
     }
 
     fn start_rollout(

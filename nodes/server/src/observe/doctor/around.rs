@@ -3,7 +3,6 @@
 //! None of these makes a node unready, but each degrades it now or later.
 
 use featureops_cluster::{Health, Surveyed};
-use featureops_proto::internal::levels;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::BackupRecord;
@@ -34,19 +33,13 @@ pub fn findings(
     log_time_ms: i64,
     members: &[Surveyed],
 ) -> Vec<Finding> {
-    let (level, level_max, backup) = host.replica.read(|state| {
-        (
-            state.feature_level(),
-            state.feature_level_max(),
-            state.last_backup().cloned(),
-        )
-    });
-
+    let backup = host.replica.read(|state| state.last_backup().cloned());
     let mut all = vec![
         sync_finding(health.sync_ms),
         stored_finding(health, host.snapshot_every_entries),
-        backup_finding(backup.as_ref(), level, log_time_ms),
-        level_finding(level, level_max),
+        backup_finding(backup.as_ref(), log_time_ms),
+        host.replica
+            .read(|state| super::level::finding(state, members)),
     ];
 
     if members.len() > 1 {
@@ -92,7 +85,7 @@ fn stored_finding(health: &Health, every_entries: u64) -> Finding {
     )
 }
 
-fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -> Finding {
+fn backup_finding(backup: Option<&BackupRecord>, log_time_ms: i64) -> Finding {
     let age_days = backup
         .and_then(|backup| backup.record_time.as_ref())
         .map(|time| log_time_ms.saturating_sub(unix_ms(time)).div_euclid(DAY_MS));
@@ -104,7 +97,6 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
                 backup.position, backup.bytes
             )
         }
-        _ if level < levels::NOTED_BACKUPS => "not recorded below feature level 2".to_owned(),
         _ => "none recorded".to_owned(),
     };
 
@@ -117,17 +109,6 @@ fn backup_finding(backup: Option<&BackupRecord>, level: u32, log_time_ms: i64) -
     )
     .notable(backup.is_none())
     .hint_if(backup.is_none(), "featureops backup create FOLDER --with-history --with-unit-key")
-    .hint_if(backup.is_none() && level < levels::NOTED_BACKUPS, "featureops upgrade plan")
-}
-
-fn level_finding(level: u32, level_max: u32) -> Finding {
-    let detail = match level_max > level {
-        true => format!("{level}; this build supports {level_max}"),
-        false => level.to_string(),
-    };
-    Finding::note("feature level", detail)
-        .notable(level_max > level)
-        .hint_if(level_max > level, "featureops upgrade plan")
 }
 
 fn reach_finding(members: &[Surveyed]) -> Finding {
@@ -359,10 +340,10 @@ mod tests {
             ..BackupRecord::default()
         };
 
-        assert_eq!(fault(backup_finding(None, 2, now_ms)), None);
-        assert_eq!(fault(backup_finding(Some(&backup(6)), 2, now_ms)), None);
+        assert_eq!(fault(backup_finding(None, now_ms)), None);
+        assert_eq!(fault(backup_finding(Some(&backup(6)), now_ms)), None);
         assert!(
-            fault(backup_finding(Some(&backup(8)), 2, now_ms))
+            fault(backup_finding(Some(&backup(8)), now_ms))
                 .unwrap()
                 .contains("8 days old")
         );

@@ -2,8 +2,9 @@
 
 use featureops_automation::history::parts;
 use featureops_automation::insights::standing_text;
+use featureops_connectors::warehouse::space::Space;
 use featureops_proto::unix_ms;
-use featureops_serving::history::volumes::{DATA, Space, Volume, volumes};
+use featureops_serving::history::volumes::{DATA, Volume, volumes};
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_text::format::{count_text, key_of};

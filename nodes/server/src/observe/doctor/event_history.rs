@@ -4,7 +4,7 @@ use featureops_serving::history::volumes::buffers;
 use featureops_serving::history::{lost, problem};
 use featureops_serving::host::Host;
 use featureops_state::State;
-use featureops_state::history::{HISTORY, LEVEL};
+use featureops_state::history::HISTORY;
 use featureops_text::format::plural;
 
 use super::Finding;
@@ -38,25 +38,23 @@ fn fault(state: &State, problem: String) -> Option<String> {
     })
 }
 
-pub(super) fn finding(host: &Host) -> Option<Finding> {
+pub(super) fn finding(host: &Host) -> Finding {
     host.replica.read(|state| {
-        let detail = match state.records_history() {
-            _ if state.feature_level() < LEVEL => return None,
-            true => format!("on; {} records lost", lost(state)),
-            false => "off, so later questions cannot be answered".to_owned(),
+        let detail = if state.records_history() {
+            format!("on; {} records lost", lost(state))
+        } else {
+            "off, so later questions cannot be answered".to_owned()
         };
         let fault = fault(state, problem(host, state));
-        Some(
-            Finding::advice(
-                "event history",
-                fault,
-                detail,
-                "experiments and guardrails go on; see 'featureops history check'",
-            )
-            .hint_if(
-                !state.records_history(),
-                "turn it on with 'featureops history set --on', in a cluster with --url",
-            ),
+        Finding::advice(
+            "event history",
+            fault,
+            detail,
+            "experiments and guardrails go on; see 'featureops history check'",
+        )
+        .hint_if(
+            !state.records_history(),
+            "turn it on with 'featureops history set --on', in a cluster with --url",
         )
     })
 }

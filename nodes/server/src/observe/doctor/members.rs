@@ -11,7 +11,7 @@ use featureops_proto::v1::{Cluster, NodeHealth};
 use featureops_serving::host::Host;
 use futures_util::future::join_all;
 use prost::Message as _;
-use tonic::{Code, Status};
+use tonic::Status;
 
 use super::whole_cluster::of_this_node;
 use crate::services::cluster::view;
@@ -37,8 +37,6 @@ pub(crate) struct Reply {
 
 pub(crate) enum Answer {
     Given(Box<Reply>),
-    /// It runs, but does not know the question.
-    OlderRelease,
     /// Why there was no answer.
     Silent(String),
 }
@@ -60,7 +58,6 @@ fn answer_of(reply: Result<Vec<u8>, Status>) -> Answer {
     match reply.map(|bytes| Reply::decode(bytes.as_slice())) {
         Ok(Ok(reply)) => Answer::Given(Box::new(reply)),
         Ok(Err(error)) => Answer::Silent(format!("its answer cannot be read: {error}")),
-        Err(status) if status.code() == Code::Unimplemented => Answer::OlderRelease,
         Err(status) => Answer::Silent(status.message().to_owned()),
     }
 }
@@ -92,7 +89,7 @@ pub(crate) fn complete(cluster: &mut Cluster, answers: &Answers) {
     let own_view = cluster.clone();
     let given = answers.values().filter_map(|answer| match answer {
         Answer::Given(reply) => reply.view.as_ref(),
-        Answer::OlderRelease | Answer::Silent(_) => None,
+        Answer::Silent(_) => None,
     });
     let views = Vec::from_iter(given.chain([&own_view]));
 
@@ -120,7 +117,7 @@ pub(crate) fn complete(cluster: &mut Cluster, answers: &Answers) {
                 }
                 Some(false)
             }
-            Some(Answer::Given(_) | Answer::OlderRelease) => Some(true),
+            Some(Answer::Given(_)) => Some(true),
             None => (member.node == own_view.node).then_some(true),
         };
     }
@@ -147,7 +144,7 @@ mod tests {
         }
     }
 
-    /// Node 1's view after node 2 has given this one, node 3 has stayed silent, and node 4 is of an older release.
+    /// Node 1's view after node 2 has given this one, node 3 has stayed silent, and node 4 has given none.
     fn completed(mut cluster: Cluster, second: Cluster) -> Vec<(Option<u64>, Option<bool>)> {
         let reply = Reply {
             view: Some(second),
@@ -156,7 +153,7 @@ mod tests {
         let answers = Answers::from([
             (2, Answer::Given(Box::new(reply))),
             (3, Answer::Silent("refused".to_owned())),
-            (4, Answer::OlderRelease),
+            (4, Answer::Given(Box::default())),
         ]);
         complete(&mut cluster, &answers);
 

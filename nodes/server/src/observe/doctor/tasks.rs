@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use featureops_actors::supervisor::{SUSPENSION, Standing, TaskHealth};
+use featureops_actors::directory::Standing;
+use featureops_actors::supervisor::{SUSPENSION, TaskHealth};
 use featureops_core::ESSENTIAL_TASKS;
 use featureops_proto::v1::node_health::Check;
 use featureops_text::format::plural;

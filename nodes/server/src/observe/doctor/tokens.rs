@@ -40,7 +40,7 @@ pub fn expiring(host: &Host) -> Vec<(i64, String)> {
             )
         });
 
-        // A relay, and a node below feature level 10, know only their own callers.
+        // A relay knows only its own callers.
         let recorded = host
             .replica
             .read(|state| state.token_uses(key_of(&token.name)));

@@ -2,8 +2,7 @@
 
 use featureops_serving::fronts::sync::user_sets::{Obstacle, Owner, unsent};
 use featureops_serving::host::Host;
-use featureops_state::State;
-use featureops_state::client_hashes::{LEVEL, MAX_SENT};
+use featureops_state::client_hashes::MAX_SENT;
 use featureops_text::format::count_text;
 
 use super::Finding;
@@ -18,7 +17,7 @@ pub(super) fn findings(host: &Host) -> Vec<Finding> {
             format!(
                 "warning: providers and relays need a node for {} in {environment}, because {}",
                 subject(host, owner),
-                cause(host, owner, *obstacle)
+                cause(owner, *obstacle)
             )
         },
     ));
@@ -42,22 +41,19 @@ fn subject(host: &Host, owner: &Owner) -> String {
     }
 }
 
-fn cause(host: &Host, owner: &Owner, obstacle: Obstacle) -> String {
-    let is_level_too_low = host.replica.read(State::feature_level) < LEVEL;
+fn cause(owner: &Owner, obstacle: Obstacle) -> String {
     match (obstacle, owner) {
         (Obstacle::TooLarge, _) => format!(
             "they receive at most {} listed and signed-in users per environment. Describe a large group by an attribute instead",
             count_text(MAX_SENT as u64)
         ),
-        (Obstacle::NoClientHashes, _) if is_level_too_low => {
-            format!("that takes feature level {LEVEL}. See `featureops upgrade plan`")
-        }
         (Obstacle::NoClientHashes, Owner::Segment(segment)) => format!(
-            "some users were added before feature level {LEVEL}, or by a very large import. \
+            "some users were added by an earlier release, or by a very large import. \
              Add the same users again with `featureops segment add {segment} --file FILE`"
         ),
-        (Obstacle::NoClientHashes, Owner::Experiment(_)) => format!(
-            "some users signed in before feature level {LEVEL}. Later experiments are not affected"
-        ),
+        (Obstacle::NoClientHashes, Owner::Experiment(_)) => {
+            "some users signed in under an earlier release. Later experiments are not affected"
+                .to_owned()
+        }
     }
 }

@@ -48,7 +48,7 @@ pub(crate) async fn of_all_nodes(host: &Host, check_model: bool) -> NodeHealth {
     let reports = reports.map(|member| report(member, &health, &answers));
     health.members = reports.collect();
 
-    let others = other_nodes(&health, &answers);
+    let others = other_nodes(&health);
     health.checks.push(others);
     health
 }
@@ -58,9 +58,6 @@ fn report(member: Member, own_health: &NodeHealth, answers: &Answers) -> MemberR
     let found = match answers.get(&member.node) {
         _ if is_this_node => Ok(own_health),
         Some(Answer::Given(reply)) => reply.health.as_ref().ok_or("it sent no checks"),
-        Some(Answer::OlderRelease) => {
-            Err("it runs an older release; run doctor at its own address")
-        }
         Some(Answer::Silent(why)) => Err(why.as_str()),
         None => Err("the answering node has no connection to it; run doctor at another address"),
     };
@@ -88,32 +85,28 @@ fn report(member: Member, own_health: &NodeHealth, answers: &Answers) -> MemberR
 }
 
 /// Sums the other members up, for a caller that reads only the answering node's checks.
-/// An older release is no fault, because every upgrade passes through that state.
-fn other_nodes(health: &NodeHealth, answers: &Answers) -> Check {
+fn other_nodes(health: &NodeHealth) -> Check {
     let mut faults = Vec::new();
-    let mut older = Vec::new();
     for report in &health.members {
         let node = report.member.as_ref().map_or(0, |member| member.node);
         let failed = report.checks.iter().filter(|check| !check.ok);
         let failed = Vec::from_iter(failed.map(|check| check.name.as_str()));
-        let not_asked = format!("node {node} could not be asked: {}", report.not_asked);
 
-        if matches!(answers.get(&node), Some(Answer::OlderRelease)) {
-            older.push(not_asked);
-        } else if !report.not_asked.is_empty() {
-            faults.push(not_asked);
+        if !report.not_asked.is_empty() {
+            faults.push(format!(
+                "node {node} could not be asked: {}",
+                report.not_asked
+            ));
         } else if node != health.node && !failed.is_empty() {
             faults.push(format!("node {node} fails: {}", failed.join(", ")));
         }
     }
 
-    let older = some_of(older.into_iter());
-    let is_partial = older.is_some();
-    let finding = Finding::advice(
+    Finding::advice(
         "other nodes",
         some_of(faults.into_iter()),
-        older.unwrap_or_else(|| "all of them pass their checks".to_owned()),
+        "all of them pass their checks".to_owned(),
         "run doctor at the address of each node that is named",
-    );
-    finding.notable(is_partial).check()
+    )
+    .check()
 }

@@ -10,8 +10,7 @@ use featureops_evaluation::flagd::{self, LeftOut, What};
 use featureops_flagfile::Vendor;
 use featureops_proto::v1::{Environment, Flag, ImportFlagsRequest, ImportWarning, Purpose};
 use featureops_proto::{Collection, id_of};
-use featureops_state::learning::ORIGIN_LEVEL;
-use featureops_state::{MAX_SEGMENTS, State};
+use featureops_state::MAX_SEGMENTS;
 use tonic::Status;
 
 use super::super::import_merge::Merge;
@@ -45,18 +44,6 @@ pub(super) fn taken_in(
     let left_out = flagd::left_out_of(&flags, present, &segments);
     let mut replaced = BTreeSet::new();
     let mut replaced_by_document = BTreeMap::new();
-    let level = replica.read(State::feature_level);
-    let keeps_origins = level >= ORIGIN_LEVEL;
-    if !keeps_origins && read.flags.iter().any(|flag| flag.origin.is_some()) {
-        let message = format!(
-            "the flags' dates need feature level {ORIGIN_LEVEL}; import again after the cluster's upgrade"
-        );
-        warnings.push(ImportWarning {
-            path: "document".to_owned(),
-            message,
-            hint: refusal::UPGRADE_HINT.to_owned(),
-        });
-    }
 
     for flag in &mut read.flags {
         let path = format!("flags.{}", id_of(&flag.name, Collection::Flags));
@@ -72,9 +59,6 @@ pub(super) fn taken_in(
             flag.set_purpose(Purpose::Unspecified);
         }
 
-        flag.origin.take_if(|_| !keeps_origins);
-        flag.for_clients &= level >= featureops_state::changes::STRICT_LEVEL;
-        flag.float_variants &= level >= featureops_state::changes::STRICT_LEVEL;
         let (Some(held), again) = (held, again.get(&flag.name)) else {
             replaced.insert(flag.name.clone());
             continue;
@@ -116,8 +100,12 @@ pub(super) fn taken_in(
         keep_definition(flag, held);
     }
 
-    let mut merge = merge_at(level, request);
-    if is_file && level >= featureops_state::changes::STRICT_LEVEL {
+    let mut merge = Merge::new(
+        request.conflicts(),
+        request.source.clone(),
+        request.projects.clone(),
+    );
+    if is_file {
         let state = replica.copy();
         let mut said = said.into_iter();
         merge.compare_keys(&state, environment, &read.flags);
@@ -147,23 +135,6 @@ pub(super) fn taken_in(
     read.warnings = warnings;
     read.more = more;
     Ok((read, replaced, merge))
-}
-
-/// A merge that records only what the feature level can store.
-fn merge_at(level: u32, request: &ImportFlagsRequest) -> Merge {
-    let source = if level >= featureops_state::relays::LEVEL {
-        request.source.as_str()
-    } else {
-        ""
-    };
-
-    let projects = if level >= featureops_state::changes::INTENT_LEVEL {
-        request.projects.clone()
-    } else {
-        BTreeMap::new()
-    };
-
-    Merge::new(request.conflicts(), source.to_owned(), projects)
 }
 
 /// Warns of what a live flag loses by its merged replacement. `left_out` is what the live flag's export lacks.

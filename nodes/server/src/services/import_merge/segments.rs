@@ -229,9 +229,7 @@ impl Merge {
                 self.warn(format!("segments.{id}"), "stays as it was changed here");
 
                 // The next import of the same file then meets no conflict.
-                let settles =
-                    is_conflict && state.feature_level() >= featureops_state::relays::LEVEL;
-                return settles.then(|| log::ImportedSegment {
+                return is_conflict.then(|| log::ImportedSegment {
                     digest: members.digest,
                     kept: given.name.clone(),
                     ..Default::default()
@@ -244,12 +242,9 @@ impl Merge {
             return None;
         }
 
-        let mut client_hashes = Vec::new();
-        if state.feature_level() >= featureops_state::client_hashes::LEVEL {
-            let client_key = key.client_key();
-            let units = members.units.values();
-            client_hashes.extend(units.map(|unit| client_key.hash(unit.as_bytes())));
-        }
+        let client_key = key.client_key();
+        let units = members.units.values();
+        let client_hashes = Vec::from_iter(units.map(|unit| client_key.hash(unit.as_bytes())));
 
         let etag = live.etag.clone();
         let mut segment = Segment {

@@ -22,7 +22,7 @@ use featureops_proto::{REPLACING_LOAD_IDS, timestamp, unix_ms};
 use featureops_serving::history;
 use featureops_serving::host::Host;
 use featureops_state::State;
-use featureops_state::loads::{REPLACING_LEVEL, exposures_id, record_id, with_period};
+use featureops_state::loads::{exposures_id, record_id, with_period};
 use featureops_state::store::{ABSENT, put_record};
 use featureops_text::format::{count_text, plural};
 use tonic::{Code, Request, Status};
@@ -59,11 +59,6 @@ impl Target {
         let environment = environment(parent, "parent")?;
         let replacement = required(replacement, "replacement")?;
         check_history(state)?;
-        if state.feature_level() < REPLACING_LEVEL {
-            return Err(unavailable(
-                "replacing loads need feature level 7; see 'featureops upgrade plan'",
-            ));
-        }
 
         let (table, name) = match required(replacement.rows, "replacement.event")? {
             Named::Event(name) if (1..=MAX_NAME_BYTES).contains(&name.len()) => {
@@ -176,7 +171,7 @@ pub(super) async fn begin(
     host.accepts_writes()?;
     freshness::publish(host).await?;
     let ids = u64::from(REPLACING_LOAD_IDS.end - REPLACING_LOAD_IDS.start);
-    let id = REPLACING_LOAD_IDS.start + (history::internal::nonce(host) % ids) as u32;
+    let id = REPLACING_LOAD_IDS.start + (history::probe::nonce(host) % ids) as u32;
     let target = host
         .replica
         .read(|state| Target::new(host, state, &request.parent, request.replacement.clone()))?;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::sync::Arc;
 
-use featureops_automation::internal::freshen;
+use featureops_automation::results::freshen;
 use featureops_core::replication::freshness;
 use featureops_core::{offload, refusal, store};
 use featureops_evaluation::events::EventReader;
@@ -22,7 +22,7 @@ use featureops_proto::v1::{
 };
 use featureops_serving::host::Host;
 use featureops_state::State;
-use featureops_state::loads::{TABLES_LEVEL, record_id};
+use featureops_state::loads::record_id;
 use featureops_state::store::{ABSENT, put_record};
 use prost::Message as _;
 use tonic::{Code, Status};
@@ -65,7 +65,7 @@ pub(super) async fn record_load(
             (stored.value, stored.etag)
         });
         let mut after = before.clone();
-        if let Some(added) = added.filter(|_| state.feature_level() >= TABLES_LEVEL) {
+        if let Some(added) = added {
             layouts::add(&mut after, added, complete_ms);
         }
         after.complete_ms = complete_ms.map_or(0, |ms| ms.max(before.complete_ms));
@@ -90,11 +90,6 @@ pub(super) async fn record_exposures(
     environment: &str,
     key: &str,
 ) -> Result<Vec<String>, Status> {
-    host.require_level(
-        TABLES_LEVEL,
-        "reading an experiment's shares from its rows needs",
-    )?;
-
     freshness::publish(host).await?;
     let experiment = host
         .replica
@@ -166,17 +161,17 @@ pub(super) struct Description {
 }
 
 impl Description {
-    /// `None` for exposures, and below the feature level. It blocks.
+    /// `None` for exposures. It blocks.
     pub fn of(
         host: &Host,
         rows: Rows<'_>,
         period: &Range<i64>,
         request: &CommitReplacementRequest,
     ) -> Result<Option<Self>, Status> {
-        let state = host.replica.copy();
-        if rows.table != Table::Events || state.feature_level() < TABLES_LEVEL {
+        if rows.table != Table::Events {
             return Ok(None);
         }
+        let state = host.replica.copy();
         check_layout(request.layout.as_ref())?;
         if let Some(ms) = request
             .settling_ms

@@ -43,7 +43,7 @@ pub fn batch(state: &State, from: &str, to: &str, target: &Environment) -> Batch
 
         let copy = state
             .definition_at_rest(from, &key)
-            .map(|definition| turned_off(definition, state.feature_level()))
+            .map(turned_off)
             .filter(|copy| super::fault(copy, target).is_none());
         if let Some(copy) = copy {
             for kind in staying(state, from, &key, &flag) {
@@ -114,10 +114,10 @@ fn take_in_order(
 }
 
 /// As `flag off` leaves it. Without a variant that means off, callers get their fallback value.
-fn turned_off(flag: Flag, feature_level: u32) -> Flag {
+fn turned_off(flag: Flag) -> Flag {
     let off = Edit::TurnOff(Audience::default());
     match edit::apply(&flag.name, Some(&flag), &off) {
-        Ok(edited) => edit::for_level(edited, feature_level),
+        Ok(edited) => edited,
         Err(_) => Flag {
             disabled: true,
             ..flag

@@ -3,7 +3,7 @@
 use featureops_api::flagd::evaluation::v2;
 use featureops_api::flagd::evaluation::v2::service_client::ServiceClient as V2;
 use featureops_proto::v1::Flag;
-use featureops_server::fronts::settings::Ports;
+use featureops_serving::fronts::settings::Ports;
 use prost_types::Struct;
 use serde_json::json;
 use tonic::Code;

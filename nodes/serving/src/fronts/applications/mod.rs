@@ -20,7 +20,7 @@ use featureops_proto::check_id;
 use featureops_proto::internal::names;
 use featureops_proto::log::ReceivedUses;
 use featureops_proto::v1::{SeenApplication, UsesReport};
-use featureops_state::{KEY_ID_DIGITS, State, uses};
+use featureops_state::KEY_ID_DIGITS;
 use parking_lot::Mutex;
 use tonic::Status;
 
@@ -177,16 +177,13 @@ impl Visit {
     }
 }
 
-/// Records a relay's report, within the relay's environment. Returns false if the cluster keeps no record yet.
+/// Records a relay's report, within the relay's environment.
 pub(crate) async fn record_relayed(
     host: &Host,
     environment: &str,
     mut report: UsesReport,
-) -> Result<bool, Status> {
+) -> Result<(), Status> {
     check_id(&report.relay_id).map_err(refusal::bad_name("uses.relay_id"))?;
-    if host.replica.read(State::feature_level) < uses::LEVEL {
-        return Ok(false);
-    }
 
     host.replica.read(|state| {
         report.tokens.retain(|reported| {
@@ -221,5 +218,5 @@ pub(crate) async fn record_relayed(
         environment: environment.to_owned(),
         report: Some(report),
     };
-    reports::record(host, &received).await.map(|()| true)
+    reports::record(host, &received).await
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::mirror;
 use featureops_core::publish::publisher::{Published, READ_MAX};
-use featureops_evaluation::flagd::{LIST_ATTRIBUTE_PREFIX, SyncForm, What, left_out_of};
+use featureops_evaluation::flagd::{SyncForm, left_out_of};
 use featureops_proto::v1::{Environment, Flag, RelayRules, Segment};
 use featureops_proto::{Collection, Name};
 use featureops_state::MAX_SEGMENTS;
@@ -12,9 +12,6 @@ use serde_json::Value;
 
 use crate::fronts::selector::{Scope, Selection};
 use crate::host::Host;
-
-/// By flag: the attributes that stand for segment lists in its rule.
-pub type Lists = BTreeMap<String, BTreeSet<String>>;
 
 fn shared(host: &Host, environment: &str) -> (Environment, Vec<Segment>) {
     match mirror::rules(host) {
@@ -77,35 +74,19 @@ fn each_page(
     }
 }
 
-/// With `lists`, segment lists are written as attributes and noted there. Otherwise they are left out.
-pub fn export(
-    host: &Host,
-    scope: &Scope,
-    published: &Published,
-    mut lists: Option<&mut Lists>,
-) -> String {
+/// The document for flagd's providers, which lacks the segments' lists.
+pub fn export(host: &Host, scope: &Scope, published: &Published) -> String {
     let selection = scope.select(published);
-    let marks_lists = lists.is_some();
     let mut document = String::from("{\"flags\":{");
     for environment in selection.environments() {
         let (shared, segments) = shared(host, environment);
         let form = SyncForm::of(&shared).with_segments(&segments);
-        let form = if marks_lists {
-            form.with_list_attributes()
-        } else {
-            form
-        };
-
         each_page(host, environment, |page, below| {
             let others = |id: &str| below.get(id);
             let required: Vec<Flag> = below.values().cloned().collect();
             let left_out = left_out_of(&required, &shared, &segments);
             let is_incomplete = |flag: &&Flag| {
-                is_closed(flag)
-                    || left_out(flag)
-                        .iter()
-                        .any(|omission| !marks_lists || omission.what != What::SegmentList)
-                    || !form.says_rules(flag)
+                is_closed(flag) || !left_out(flag).is_empty() || !form.says_rules(flag)
             };
 
             for flag in page {
@@ -118,15 +99,6 @@ pub fn export(
                 if flag.trip.is_none() && with_prerequisites(flag, below).iter().any(is_incomplete)
                 {
                     mark_incomplete(&mut written);
-                }
-
-                if let Some((lists, rule)) = lists.as_deref_mut().zip(written.get("targeting")) {
-                    find_lists(rule, &mut |name| {
-                        lists
-                            .entry(id.to_owned())
-                            .or_default()
-                            .insert(name.to_owned());
-                    });
                 }
 
                 let comma = if document.ends_with('{') { "" } else { "," };
@@ -207,19 +179,6 @@ impl Page {
     }
 }
 
-fn find_lists(rule: &Value, found: &mut dyn FnMut(&str)) {
-    match rule {
-        Value::Object(fields) => match fields.get("var").and_then(Value::as_str) {
-            Some(name) if name.starts_with(LIST_ATTRIBUTE_PREFIX) => found(name),
-            _ => fields
-                .values()
-                .for_each(|operand| find_lists(operand, found)),
-        },
-        Value::Array(items) => items.iter().for_each(|operand| find_lists(operand, found)),
-        _ => {}
-    }
-}
-
 /// The flag, and those that it depends on directly or indirectly.
 fn with_prerequisites<'f>(flag: &'f Flag, others: &'f BTreeMap<String, Flag>) -> Vec<&'f Flag> {
     let mut found = Vec::new();
@@ -237,8 +196,7 @@ fn with_prerequisites<'f>(flag: &'f Flag, others: &'f BTreeMap<String, Flag>) ->
     found
 }
 
-/// Tells the featureops providers to evaluate the flag on a node, because its exported rules lack a list, a prerequisite,
-/// or who enrolled before an experiment closed.
+/// Marks a flag whose exported rules lack a list, a prerequisite, or who enrolled before an experiment closed.
 fn mark_incomplete(definition: &mut serde_json::Value) {
     let metadata = definition.as_object_mut().map(|fields| {
         fields

@@ -7,7 +7,7 @@
 //!   {"sets":{"key":"<base64>","base":"<digest>","changes":{...},...}}     after a status with other user sets
 //! ```
 //!
-//! A provider says in headers what it knows and holds. `featureops-operators: 1` asks for the extended operators.
+//! A provider says in headers what it knows and holds. `featureops-operators: 1` says that it knows the extended operators.
 //! `featureops-rules` and `featureops-sets` name its digests. Without the latter it gets no user sets, and `0` asks for all.
 //! With `featureops-differences: 1` it gets only what has changed, as long as the server remembers the rules that it holds.
 
@@ -28,7 +28,7 @@ use serde_json::{Map, Value, json};
 use tokio::sync::mpsc::Sender;
 use tonic::{Request, Status};
 
-use super::provider_rules::{Held, Operators, Rules};
+use super::provider_rules::{Held, Rules};
 use super::user_sets::{self, REFRESH_MS, Receiver};
 use crate::fronts::selector::Scope;
 use crate::host::Host;
@@ -39,18 +39,16 @@ const TEST_FILE_FORMAT: &str = "featureops-test-rules-1";
 
 /// What a provider has said of itself.
 pub struct Provider {
-    pub held: Held,
+    held: Held,
     /// `None` if it takes no user sets, or may not have them.
     sets: Option<Receiver>,
 }
 
 impl Provider {
-    pub fn of<T>(request: &Request<T>) -> Self {
+    /// `None` for a client that knows only flagd's operators.
+    pub fn of<T>(request: &Request<T>) -> Option<Self> {
         let header = |name| request.metadata().get(name)?.to_str().ok();
-        let operators = match header("featureops-operators") {
-            Some(_) => Operators::Extended,
-            None => Operators::Flagd,
-        };
+        header("featureops-operators")?;
 
         // Whoever has a set can test a guessed id, so anonymous callers get none once tokens exist.
         let may_have_sets =
@@ -60,11 +58,10 @@ impl Provider {
             .map(|digest| Receiver::new(u64::from_str_radix(digest, 16).unwrap_or(0)));
 
         let held = Held {
-            operators,
             takes_differences: header("featureops-differences") == Some("1"),
             digest: header("featureops-rules").unwrap_or_default().to_owned(),
         };
-        Self { held, sets }
+        Some(Self { held, sets })
     }
 
     /// The messages that bring the provider up to date, and the time until the next status.
@@ -139,7 +136,6 @@ impl Provider {
     pub async fn test_file(&self, host: &Arc<Host>, scope: &Scope) -> Result<String, Status> {
         let published = Arc::clone(&host.publisher.load());
         let nothing = Held {
-            operators: Operators::Extended,
             takes_differences: false,
             digest: String::new(),
         };

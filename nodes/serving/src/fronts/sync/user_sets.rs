@@ -43,7 +43,7 @@ pub enum Owner {
 /// Why clients do not get a list or an experiment's links.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Obstacle {
-    /// Some of its users have no client hash, as before feature level 9.
+    /// Some of its users were stored without a client hash.
     NoClientHashes,
     /// It does not fit beside the environment's smaller sets.
     TooLarge,

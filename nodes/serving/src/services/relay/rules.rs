@@ -8,7 +8,6 @@ use featureops_core::access::grant::Grant;
 use featureops_core::publish::publisher::{Published, READ_MAX};
 use featureops_evaluation::internal::{shipped_experiments, stale_limit};
 use featureops_evaluation::{CompiledFlag, Snapshot, StickyArms as _};
-use featureops_proto::internal::flag::for_relays;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Flag, RelayCaller, RelayRules, RulesDifference, Segment, Token};
@@ -165,7 +164,7 @@ impl Catalog {
             has_other_segments |= asked.iter().any(is_new);
             for (compiled, flag) in page.iter().zip(flags) {
                 if let Some(flag) = flag {
-                    self.put_flag(host, snapshot, compiled, for_relays(flag));
+                    self.put_flag(host, snapshot, compiled, flag);
                 }
             }
         }

@@ -205,7 +205,7 @@ impl<'a> Converted<'a> {
     pub fn add(&mut self, message: &Message<'_>, arrival: Arrival) -> Result<bool, String> {
         let intake = self.registry.intake();
         let link = message.anonymous().zip(message.user());
-        let link = link.filter(|(anonymous, user)| anonymous != user && intake.is_available());
+        let link = link.filter(|(anonymous, user)| anonymous != user);
         let call = match message.call(arrival.route) {
             Ok(call) => call,
             Err(reason) if self.topic.is_none() => return Err(reason.to_owned()),
@@ -296,18 +296,10 @@ impl<'a> Converted<'a> {
 
             attributes.extend(anonymous);
 
-            // From feature level 5, only a metric that needs the value misses it.
-            let value = message.value().or_else(|error| {
-                if intake.is_available() {
-                    Ok(None)
-                } else {
-                    Err(error)
-                }
-            })?;
-
             Ok(Outcome {
                 metric: name.clone().into_owned(),
-                value,
+                // An unreadable value is missed only by the metrics that need one.
+                value: message.value(),
                 attributes,
                 ..common
             })
@@ -345,13 +337,12 @@ impl<'a> Converted<'a> {
         arrival: Arrival,
         id: u64,
     ) -> Result<(), String> {
-        let intake = self.registry.intake();
         let kind = self
             .registry
             .metric(self.environment, metric)
             .map(|known| known.kind);
 
-        if kind.is_none() && intake.is_available() {
+        if kind.is_none() {
             return Err(detail(Verdict::UnknownMetric.into()).to_owned());
         }
 

@@ -6,7 +6,7 @@ use axum::Router;
 use axum::extract::Request;
 use axum::http::{StatusCode, header};
 use axum::routing::get;
-use featureops_core::paths::internal::{SOURCE_CONFIG, project_key};
+use featureops_core::paths::{SOURCE_CONFIG, project_key};
 use serde_json::{Value, json};
 
 use crate::transport::reply;

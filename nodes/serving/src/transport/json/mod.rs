@@ -5,7 +5,6 @@
 
 mod error;
 pub mod openapi;
-#[doc(hidden)]
 pub use openapi::schemas;
 mod request;
 mod response;

@@ -92,7 +92,6 @@ fn operation(path: &str, method: &MethodDescriptor, schemas: &mut Schemas) -> Va
 }
 
 /// The schemas of these messages and of those that they contain, by name.
-#[doc(hidden)]
 #[must_use]
 pub fn schemas(names: &[&str]) -> Map<String, Value> {
     let mut schemas = Schemas(Map::new());

@@ -5,6 +5,7 @@ use axum::http::{Request, header};
 use featureops_core::limits::{CONTEXT_OBJECTS_MAX, EVALUATION_BYTES_MAX, SYNC_BYTES_MAX};
 use featureops_core::paths::evaluates;
 use featureops_core::refusal;
+use featureops_proto::internal::byte_order_mark;
 use prost::Message as _;
 use prost_reflect::{DeserializeOptions, DynamicMessage};
 use tokio_stream::StreamExt as _;
@@ -69,7 +70,7 @@ impl Call {
         let json = if json.is_empty() {
             b"{}"
         } else {
-            json.strip_prefix("\u{feff}".as_bytes()).unwrap_or(json)
+            byte_order_mark::strip_bytes(json)
         };
 
         let value_count = count_values(json);

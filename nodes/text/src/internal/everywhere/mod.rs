@@ -12,13 +12,13 @@ pub use copies::{
     uncopied_rollout, uncopied_shared_rule,
 };
 pub use edit::{Edit, Labels};
-use featureops_proto::internal::{Rpc, WriteRpc, levels, names};
+use featureops_proto::internal::{Rpc, WriteRpc, names};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::{self, ChangeRequest, Flag};
 pub use start::{Started, not_copied_text, start};
 
-use crate::format::{key_of, plural};
+use crate::format::key_of;
 
 const USAGE_DAYS: u32 = 7;
 
@@ -265,7 +265,6 @@ pub struct Submission {
     pub reason: String,
     pub apply_time: Option<prost_types::Timestamp>,
     pub request_approval: bool,
-    pub feature_level: u32,
 }
 
 /// Applies one environment's change, or asks for its approval.
@@ -276,12 +275,7 @@ pub async fn apply(
     edit: &Edit,
     submission: &Submission,
 ) -> Outcome {
-    let written = if submission.feature_level >= levels::CHANGE_REQUESTS {
-        submit(node, environment, ready, edit, submission).await
-    } else {
-        write_directly(node, &ready.operations).await
-    };
-    match written {
+    match submit(node, environment, ready, edit, submission).await {
         Ok(outcome) => outcome,
         Err(Problem::Unanswered(reason)) => Outcome::Unknown(reason),
         Err(problem) => refused(problem),
@@ -320,26 +314,4 @@ async fn submit(
             Outcome::Refused("The same request was made before, and was not applied.".to_owned())
         }
     })
-}
-
-/// For a cluster whose feature level has no change requests.
-async fn write_directly(node: &impl Node, operations: &[Operation]) -> Result<Outcome, Problem> {
-    for (done, operation) in operations.iter().cloned().enumerate() {
-        let written = match operation {
-            Operation::ArchiveFlag(request) => node.write(request).await,
-            Operation::RevertFlag(request) => node.write(request).await,
-            Operation::SetFlag(request) => node.write(request).await,
-            _ => Err(Problem::Refused("It is no edit of a flag.".to_owned())),
-        };
-        match written {
-            Ok(_) => {}
-            Err(problem) if done == 0 => return Err(problem),
-            Err(problem) => {
-                let changed = plural(done as u64, "flag");
-                let reason = format!("It stopped after {changed}. {}", problem.reason());
-                return Ok(Outcome::Unknown(reason));
-            }
-        }
-    }
-    Ok(Outcome::Done)
 }

@@ -2,7 +2,6 @@
 
 use featureops_proto::v1;
 use featureops_proto::v1::sign_in_options::Passwords;
-use featureops_server::config::NodeConfig;
 use featureops_simulation::story::{DAY, HOUR, MINUTE, Story};
 
 use super::browser::{Browser, first_request, join_request};
@@ -192,7 +191,7 @@ fn single_sign_on_turns_passwords_off_unless_a_setting_turns_them_on() {
     with_provider.console.oidc_issuer = "https://idp.example".into();
     with_provider.console.url = "https://flags.example/console/".into();
     Story::play_on(with_provider.clone(), 1, |story| {
-        assert_no_passwords(story, Passwords::Off, "turned off");
+        assert_no_passwords(story);
     });
 
     with_provider
@@ -211,26 +210,18 @@ fn single_sign_on_turns_passwords_off_unless_a_setting_turns_them_on() {
     });
 }
 
-#[test]
-fn a_cluster_below_level_10_has_no_passwords() {
-    let older = NodeConfig {
-        feature_level_max: Some(9),
-        ..config()
-    };
-    Story::play_on(older, 1, |story| {
-        assert_no_passwords(story, Passwords::NeedsUpgrade, "feature level 10");
-    });
-}
-
-fn assert_no_passwords(story: &Story, expected: Passwords, cause: &str) {
+fn assert_no_passwords(story: &Story) {
     let browser = Browser::local(story);
     let options = browser.options("").unwrap();
-    assert_eq!(options.passwords(), expected);
+    assert_eq!(options.passwords(), Passwords::Off);
     assert!(!options.may_create_first_account);
     assert_eq!(reason(browser.create_first(ADA, PASSWORD)), "PASSWORDS_OFF");
 
     let root = story.operator().invite("root", "--role admin");
-    assert_says(&root.attempt("token invite ben --role view").stderr, cause);
+    assert_says(
+        &root.attempt("token invite ben --role view").stderr,
+        "turned off",
+    );
     assert_eq!(reason(browser.sign_in(ADA, PASSWORD)), "PASSWORDS_OFF");
     assert!(browser.person(root.secret().unwrap()).is_some());
 }

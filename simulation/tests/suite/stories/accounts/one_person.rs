@@ -1,12 +1,11 @@
 //! An address is one person, however they sign in and whatever characters it has.
 
 use featureops_proto::v1;
-use featureops_server::config::NodeConfig;
 use featureops_simulation::story::{HOUR, Person, Story};
 use tonic::Status;
 
 use super::browser::Browser;
-use super::{ADA, ADAS_ID, PASSWORD, config, invite, play};
+use super::{ADA, PASSWORD, invite, play};
 use crate::stories::assert_says;
 
 const ROLES: &str = "--role edit --role approve";
@@ -81,23 +80,6 @@ fn nobody_approves_their_own_request_by_signing_in_another_way() {
                 approve(browser, &colleague, &flag).unwrap();
             }
         }
-    });
-}
-
-#[test]
-fn below_level_10_each_token_is_a_person_as_old_logs_have_it() {
-    let older = NodeConfig {
-        feature_level_max: Some(9),
-        ..config()
-    };
-    Story::play_on(older, 1, |story| {
-        let root = story.operator().invite("root", "--role admin");
-        let ada = root.invite(ADAS_ID, ROLES);
-        request(story, &root, &single_sign_on(story, &root, ADA), "sale");
-        approve(&Browser::local(story), ada.secret().unwrap(), "sale").unwrap();
-
-        let refused = root.attempt("team set shop --member a+b@example.com");
-        assert_ne!(refused.exit_code, 0, "{refused:?}");
     });
 }
 

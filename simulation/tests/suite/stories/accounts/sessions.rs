@@ -169,7 +169,7 @@ fn a_restore_keeps_passwords_and_ends_sessions_and_links() {
             release: String::new(),
             position: state.position() + 1,
         };
-        state.restore_as(&restoration).unwrap();
+        state.restore(&restoration).unwrap();
         assert_eq!(open(&state), (0, false));
         assert_eq!(state.password_of(ADAS_ID, story.now_ms()), Some(password));
     });

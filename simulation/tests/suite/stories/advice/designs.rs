@@ -4,7 +4,7 @@ use featureops_proto::v1::{DesignExperimentRequest, GoalDesign};
 use featureops_simulation::story::Story;
 use featureops_testkit::count;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::traffic::{evaluation, event, report};
 
@@ -25,18 +25,18 @@ fn weak_segments(seed: u64, factor_in_japan: f64) -> Vec<String> {
         let mut rng = StdRng::seed_from_u64(seed);
         story.operator().run("flag create menu");
         story.operator().run("metric set order --kind proportion");
-        let users = rng.gen_range(2_000..4_000);
-        let countries = rng.gen_range(2..=COUNTRIES.len());
-        let rate = rng.gen_range(0.08..0.2);
-        let browsing = rng.gen_range(0.05..0.6);
+        let users = rng.random_range(2_000..4_000);
+        let countries = rng.random_range(2..=COUNTRIES.len());
+        let rate = rng.random_range(0.08..0.2);
+        let browsing = rng.random_range(0.05..0.6);
         let mut reads = Vec::new();
         let mut views = Vec::new();
         let mut orders = Vec::new();
         let mut in_brazil = Vec::new();
         for user in 0..users {
-            let country = COUNTRIES[rng.gen_range(0..countries)];
-            let platform = if rng.gen_bool(0.3) { "ios" } else { "web" };
-            let buys = rng.gen_bool(
+            let country = COUNTRIES[rng.random_range(0..countries)];
+            let platform = if rng.random_bool(0.3) { "ios" } else { "web" };
+            let buys = rng.random_bool(
                 rate * if country == "JP" {
                     factor_in_japan
                 } else {
@@ -47,15 +47,15 @@ fn weak_segments(seed: u64, factor_in_japan: f64) -> Vec<String> {
             in_brazil.extend((country == "BR").then_some(f64::from(buys)));
 
             // Buyers sign in more often, and only then is their plan known.
-            let known = 2 + usize::from(rng.gen_bool(if buys { 0.9 } else { 0.4 }));
-            let plan = if rng.gen_bool(0.5) { "free" } else { "plus" };
+            let known = 2 + usize::from(rng.random_bool(if buys { 0.9 } else { 0.4 }));
+            let plan = if rng.random_bool(0.5) { "free" } else { "plus" };
             reads.push(evaluation(
                 "menu",
                 user,
                 &[("country", country), ("platform", platform), ("plan", plan)][..known],
             ));
 
-            if rng.gen_bool(browsing) {
+            if rng.random_bool(browsing) {
                 let mut view = event("view", user);
                 view.attributes.insert("country".into(), country.into());
                 views.push(view);
@@ -103,7 +103,7 @@ fn weak_segments(seed: u64, factor_in_japan: f64) -> Vec<String> {
 
 #[test]
 fn a_weak_segment_is_found_only_where_there_is_one() {
-    let seeds = crate::stories::generated::seeds(count(10, 200));
+    let seeds = crate::stories::generated::seeds(count(5, 200));
     let shops = seeds.end - seeds.start;
     let invented = seeds
         .clone()

@@ -208,7 +208,7 @@ fn the_review_of_a_price_campaign_shows_its_bounds_and_first_prices() {
         author.run("flag create seat-price --variant current=48");
         author.run("change policy --require-approval");
 
-        let change = author.json("change submit --reason Pricing -- campaign create seat-price --metric order --min-price 12");
+        let change = author.json("change submit --reason Pricing -- campaign create seat-price --primary-metric order --min-price 12");
         let id = change["name"].as_str().unwrap().rsplit('/').next().unwrap();
         let show = format!("change show {id}");
         assert_says(

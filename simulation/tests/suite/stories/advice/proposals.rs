@@ -4,8 +4,8 @@ use featureops_proto::v1::Outcome;
 use featureops_simulation::story::{DAY, Story};
 use featureops_testkit::count;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::sentences::assert_says;
 use super::traffic::{evaluation, event, report};
@@ -41,17 +41,17 @@ fn open_shop(story: &Story, rng: &mut StdRng) {
     let operator = story.operator();
     operator.run("flag create menu");
     operator.run("metric set order --kind proportion");
-    for metric in METRICS.iter().filter(|_| rng.gen_bool(0.5)) {
+    for metric in METRICS.iter().filter(|_| rng.random_bool(0.5)) {
         operator.run(&format!("metric set {metric}"));
     }
-    if rng.gen_bool(0.5) {
+    if rng.random_bool(0.5) {
         operator.run(&format!("memory import {}", story.file("past.csv", PAST)));
     }
 
     let android_factor = *[0.2, 1.0].choose(rng).unwrap();
     let mut reads = Vec::new();
     let mut steps = [Vec::new(), Vec::new(), Vec::new()];
-    for user in 0..rng.gen_range(400..900) {
+    for user in 0..rng.random_range(400..900) {
         let platform = *["ios", "android", "web"].choose(rng).unwrap();
         reads.push(evaluation("menu", user, &[("platform", platform)]));
 
@@ -63,11 +63,11 @@ fn open_shop(story: &Story, rng: &mut StdRng) {
             };
         let funnel = [("view", 0.9), ("cart", 0.5), ("order", ordering)];
         for (events, (name, chance)) in steps.iter_mut().zip(funnel) {
-            if !rng.gen_bool(chance) {
+            if !rng.random_bool(chance) {
                 break;
             }
             events.push(Outcome {
-                value: Some(rng.gen_range(10.0..90.0)),
+                value: Some(rng.random_range(10.0..90.0)),
                 ..event(name, user)
             });
         }

@@ -202,18 +202,18 @@ fn a_campaign_names_its_first_prices_or_asks_for_ideas() {
         assert!(
             !operator
                 .attempt(
-                    "campaign create fee --metric order --min-price 45 --max-price 55 --dry-run"
+                    "campaign create fee --primary-metric order --min-price 45 --max-price 55 --dry-run"
                 )
                 .stderr
                 .contains("go live")
         );
 
         let warning = operator
-            .attempt("campaign create fee --metric order")
+            .attempt("campaign create fee --primary-metric order")
             .stderr;
         assert_says(
             &operator,
-            "campaign create slogan --metric order",
+            "campaign create slogan --primary-metric order",
             "language model",
         );
 

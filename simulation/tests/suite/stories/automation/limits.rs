@@ -75,7 +75,8 @@ fn an_approved_level_outlasts_the_experiment() {
 fn a_campaign_and_another_experiment_each_keep_their_own_level() {
     play(|story, operator| {
         // At this level, its first round waits for approval.
-        operator.run("campaign create f --metric buy --guardrail err --idea b --autonomy A4");
+        operator
+            .run("campaign create f --primary-metric buy --guardrail err --idea b --autonomy A4");
         operator.run("experiment run f --name plain --metric buy");
         story.wait(6 * SECOND);
         assert_growth(operator, "A2_RECOMMEND");
@@ -151,7 +152,8 @@ fn no_step_of_a_completed_rollout_can_be_reverted() {
 #[test]
 fn an_idea_is_tested_again_after_an_outage_has_ended_its_round() {
     play(|story, operator| {
-        operator.run("campaign create f --metric buy --guardrail err --idea b --no-generation");
+        operator
+            .run("campaign create f --primary-metric buy --guardrail err --idea b --no-generation");
         let campaign = || operator.json("campaign status f");
         // JSON omits the outcome `RUNNING`, which is the enum's zero value.
         let is_running = |place: usize| {

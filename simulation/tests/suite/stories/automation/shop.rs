@@ -8,7 +8,7 @@ use featureops_proto::v1::decision::{Action, Status};
 use featureops_simulation::story::{MINUTE, Output, SECOND, Story};
 use featureops_text::format::key_of;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::crowd::{User, serve};
 use super::steps::{Design, Policy, Step, Target};
@@ -105,7 +105,9 @@ impl<'a> Shop<'a> {
             Policy::Autopilot => return self.run(&format!("{run} --autopilot")),
             Policy::Campaign => {
                 let ideas = "--idea b --idea c --no-generation";
-                return self.run(&format!("campaign create f --metric buy {metrics} {ideas}"));
+                return self.run(&format!(
+                    "campaign create f --primary-metric buy {metrics} {ideas}"
+                ));
             }
             Policy::Bandit(name) => format!("--arm b --arm c --policy {name}"),
             Policy::Model(name) => format!("--arm b --arm c --policy {name} --attribute device"),
@@ -219,8 +221,8 @@ impl<'a> Shop<'a> {
             } else {
                 0.01
             };
-            let has_failed = self.rng.gen_bool(failing);
-            if self.rng.gen_bool(buying) {
+            let has_failed = self.rng.random_bool(failing);
+            if self.rng.random_bool(buying) {
                 report.outcomes.push(user.event("buy", 1.0));
             }
             if has_failed || self.design.has_flag_guardrail {

@@ -1,8 +1,8 @@
 //! What a story tests, and its steps. Variants are named by their place in the experiment, where 0 is control.
 
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
@@ -58,12 +58,12 @@ impl Design {
             best: if policy == Policy::Ramp {
                 1
             } else {
-                rng.gen_range(1..=2)
+                rng.random_range(1..=2)
             },
             min_duration: pick(&mut rng, &["3s", "15m"]),
-            has_flag_guardrail: rng.gen_bool(0.2),
-            has_prerequisite: policy != Policy::Campaign && rng.gen_bool(0.2),
-            keeps_history: rng.gen_bool(0.1),
+            has_flag_guardrail: rng.random_bool(0.2),
+            has_prerequisite: policy != Policy::Campaign && rng.random_bool(0.2),
+            keeps_history: rng.random_bool(0.1),
         }
     }
 }
@@ -142,14 +142,14 @@ fn draw_episode(rng: &mut StdRng) -> Vec<Step> {
     use Step::*;
     let healthy = Traffic { harmed: None };
     let harmful = Traffic {
-        harmed: Some(rng.gen_range(1..=2)),
+        harmed: Some(rng.random_range(1..=2)),
     };
     let allocate = Allocate {
         parts: pick(
             rng,
             &[[2, 0], [2, 0], [0, 2], [0, 2], [0, 0], [1, 1], [1, 3]],
         ),
-        new_users_only: rng.gen_bool(0.35),
+        new_users_only: rng.random_bool(0.35),
     };
     let revert = Revert(pick(rng, &[Target::Oldest, Target::Newest]));
     let edit = Edit(pick(rng, &EDITS));
@@ -184,8 +184,11 @@ fn draw_episode(rng: &mut StdRng) -> Vec<Step> {
 
 pub fn draw(seed: u64) -> Vec<Step> {
     let mut rng = StdRng::seed_from_u64(seed);
-    let mut steps = Vec::from_iter(rng.gen_bool(0.6).then_some(Step::Traffic { harmed: None }));
-    for _ in 0..rng.gen_range(5..=10) {
+    let mut steps = Vec::from_iter(
+        rng.random_bool(0.6)
+            .then_some(Step::Traffic { harmed: None }),
+    );
+    for _ in 0..rng.random_range(5..=10) {
         steps.extend(draw_episode(&mut rng));
     }
     steps

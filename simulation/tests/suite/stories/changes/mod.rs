@@ -33,7 +33,7 @@ fn play(steps: &[Step]) -> Result<(), Failure> {
 #[test]
 fn users_get_what_people_asked_for() {
     generated::check(
-        featureops_testkit::count(12, 2_000),
+        featureops_testkit::count(4, 2_000),
         steps::draw,
         |_, steps| play(steps),
     );

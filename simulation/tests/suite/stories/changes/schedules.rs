@@ -1,6 +1,11 @@
 //! Timed changes in the forms that the generated stories do not draw, and what their reviews say.
 
-use featureops_server::config::NodeConfig;
+use featureops_core::access::caller;
+use featureops_proto::log::entry::Command;
+use featureops_proto::log::reply::Result as Reply;
+use featureops_proto::log::{CancelSchedule, CreateSchedule};
+use featureops_proto::v1::schedule::State as Phase;
+use featureops_proto::v1::{GetScheduleRequest, Schedule};
 use featureops_simulation::story::{HOUR, Person, Story};
 
 use crate::stories::{assert_says, users_in_country_with};
@@ -179,43 +184,79 @@ fn a_ship_keeps_prerequisites_also_under_jsonlogic() {
     });
 }
 
+/// Replaces a flag's pending schedules by ones without an intent, as earlier releases stored them. Returns their names.
+fn store_without_intents(story: &Story, flag: &str) -> Vec<String> {
+    let host = story.host();
+    let propose = |schedule: &Schedule, command| {
+        let entry = caller::entry(schedule.author.clone().unwrap(), command);
+        let (_, reply) = story.block_on(host.replica.propose(&entry)).unwrap();
+        assert!(matches!(reply.result, Some(Reply::Done(_))), "{reply:?}");
+    };
+    let pending = || {
+        host.replica
+            .read(|state| state.pending_schedules("production", flag))
+    };
+
+    let schedules = pending();
+    // Cancelling a start also cancels its end.
+    while let Some(schedule) = pending().first() {
+        let cancel = CancelSchedule {
+            name: schedule.name.clone(),
+            ..CancelSchedule::default()
+        };
+        propose(schedule, Command::CancelSchedule(cancel));
+    }
+
+    let mut names = Vec::new();
+    for schedule in schedules {
+        let name = schedule.name.replace("/change-", "/change-9000");
+        let create = CreateSchedule {
+            schedule: Some(Schedule {
+                name: name.clone(),
+                intent: None,
+                ..schedule.clone()
+            }),
+        };
+        propose(&schedule, Command::CreateSchedule(create));
+        names.push(name);
+    }
+    names
+}
+
 #[test]
-fn a_schedule_of_level_7_does_what_was_reviewed_or_fails_visibly() {
-    Story::play_on(
-        NodeConfig {
-            feature_level_max: Some(7),
-            ..NodeConfig::default()
-        },
-        1,
-        |story| {
-            let operator = story.operator();
-            for flag in ["renumbered", "replaced", "gated", "raised", "wallet"] {
-                operator.run(&format!("flag create {flag}"));
-            }
-            operator.run(&format!("flag on renumbered {ITALY} --at +1h --until +3h"));
-            operator.run(&format!("flag on renumbered {SPAIN}"));
-            operator.run(&format!("flag on replaced {ITALY} --share 10%"));
-            operator.run(&format!("flag on replaced {ITALY} --at +1h"));
-            operator.run(r#"flag set replaced --update --rule 'country = "ES" -> off'"#);
-            operator.run("flag on gated --at +1h");
-            operator.run("flag set gated --update --prerequisite wallet=on");
-            operator.run("flag on raised --share 30% --until +3h");
-            operator.run("flag on raised");
+fn a_schedule_without_an_intent_does_what_was_reviewed_or_fails_visibly() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let schedule = |flag: &str, options: &str| {
+            operator.run(&format!("flag on {flag} {options}"));
+            store_without_intents(story, flag).remove(0)
+        };
+        for flag in ["renumbered", "replaced", "gated", "raised", "wallet"] {
+            operator.run(&format!("flag create {flag}"));
+        }
+        schedule("renumbered", &format!("{ITALY} --at +1h --until +3h"));
+        operator.run(&format!("flag on renumbered {SPAIN}"));
+        operator.run(&format!("flag on replaced {ITALY} --share 10%"));
+        let replaced = schedule("replaced", &format!("{ITALY} --at +1h"));
+        operator.run(r#"flag set replaced --update --rule 'country = "ES" -> off'"#);
+        let gated = schedule("gated", "--at +1h");
+        operator.run("flag set gated --update --prerequisite wallet=on");
+        let raised = schedule("raised", "--share 30% --until +3h");
+        operator.run("flag on raised");
 
-            story.skip(5 * HOUR);
-            assert_eq!(
-                ["renumbered", "replaced", "gated"].map(|flag| served(&operator, flag)),
-                [[0, 20, 0], [0; 3], [0; 3]]
-            );
+        story.skip(5 * HOUR);
+        assert_eq!(
+            ["renumbered", "replaced", "gated"].map(|flag| served(&operator, flag)),
+            [[0, 20, 0], [0; 3], [0; 3]]
+        );
 
-            let inbox = operator.json("status")["inbox"].to_string();
-            for cause in [
-                "is for other users now",
-                "has gained a prerequisite",
-                "raised was not taken back",
-            ] {
-                assert_says(&inbox, cause);
-            }
-        },
-    );
+        let failure = |name| {
+            let schedule = operator.call(GetScheduleRequest { name }).unwrap();
+            assert_eq!(schedule.state(), Phase::Failed, "{schedule:?}");
+            schedule.reason
+        };
+        assert_says(&failure(replaced), "is for other users now");
+        assert_says(&failure(gated), "has gained a prerequisite");
+        assert_ne!(failure(raised), "");
+    });
 }

@@ -1,8 +1,8 @@
 //! The steps of a story. Each is drawn independently of the others.
 
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::reference::{Audience, Wish};
 
@@ -69,8 +69,8 @@ fn draw_step(rng: &mut StdRng) -> Step {
     };
 
     let timing = Timing {
-        delay: rng.gen_bool(0.6).then(|| pick(rng, &[1, 2, 4, 8])),
-        length: rng.gen_bool(0.6).then(|| pick(rng, &[1, 3, 6, 12])),
+        delay: rng.random_bool(0.6).then(|| pick(rng, &[1, 2, 4, 8])),
+        length: rng.random_bool(0.6).then(|| pick(rng, &[1, 3, 6, 12])),
     };
 
     let weighted = [
@@ -89,9 +89,9 @@ fn draw_step(rng: &mut StdRng) -> Step {
         (1, TurnBackOn),
         (3, EditStaging(wish)),
         (2, Promote),
-        (2, Require(rng.gen_bool(0.7))),
-        (1, SetPrerequisiteFlag(rng.gen_bool(0.7))),
-        (1, LetInternsIntoSegment(rng.gen_bool(0.5))),
+        (2, Require(rng.random_bool(0.7))),
+        (1, SetPrerequisiteFlag(rng.random_bool(0.7))),
+        (1, LetInternsIntoSegment(rng.random_bool(0.5))),
         (1, Rollout(audience)),
         (1, Ship),
         (1, Trip),
@@ -99,7 +99,7 @@ fn draw_step(rng: &mut StdRng) -> Step {
         (
             1,
             Revert {
-                edits: rng.gen_range(1..4),
+                edits: rng.random_range(1..4),
             },
         ),
         (1, Relabel),
@@ -114,7 +114,7 @@ fn draw_step(rng: &mut StdRng) -> Step {
         (
             2,
             Import {
-                is_on: rng.gen_bool(0.5),
+                is_on: rng.random_bool(0.5),
             },
         ),
     ];
@@ -131,7 +131,7 @@ fn draw_step(rng: &mut StdRng) -> Step {
 
 pub fn draw(seed: u64) -> Vec<Step> {
     let mut rng = StdRng::seed_from_u64(seed);
-    (0..rng.gen_range(10..=40))
+    (0..rng.random_range(10..=40))
         .map(|_| draw_step(&mut rng))
         .collect()
 }

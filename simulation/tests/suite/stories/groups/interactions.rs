@@ -3,7 +3,7 @@
 use featureops_proto::{timestamp, v1};
 use featureops_simulation::story::{HOUR, SECOND, Story};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::{EXPERIMENT, Team, evaluate, events, refusal, track, visit};
 use crate::stories::assert_says;
@@ -149,7 +149,7 @@ fn the_difference_in_effect_equals_a_regression() {
 #[test]
 fn few_tests_without_an_interaction_report_one() {
     const USERS: usize = 4_000;
-    let runs = featureops_testkit::count(10, 400);
+    let runs = featureops_testkit::count(4, 400);
 
     Story::play(4, |story| {
         let story = &Team::new(story);
@@ -165,7 +165,7 @@ fn few_tests_without_an_interaction_report_one() {
                 |user: usize| rates[usize::from(checkout[user]) + 2 * usize::from(banner[user])];
             let mut found = 0;
             for _ in 0..runs {
-                let buyers = (0..USERS).filter(|user| rng.gen_bool(rate(*user)));
+                let buyers = (0..USERS).filter(|user| rng.random_bool(rate(*user)));
                 let tests = interaction(story, events("bought", buyers)).tests;
                 assert!(tests[0].p_value.is_some());
                 found += u32::from(tests[0].interacts);
@@ -180,8 +180,11 @@ fn few_tests_without_an_interaction_report_one() {
         assert!(share_found("effects add up", [0.1, 0.15, 0.15, 0.2]) <= limit);
         assert!(share_found("effects multiply", [0.1, 0.15, 0.15, 0.225]) <= limit);
 
-        share_found("3 points together", [0.1, 0.1, 0.1, 0.13]);
-        share_found("6 points together", [0.1, 0.1, 0.1, 0.16]);
+        // These two only measure the power.
+        if featureops_testkit::long() {
+            share_found("3 points together", [0.1, 0.1, 0.1, 0.13]);
+            share_found("6 points together", [0.1, 0.1, 0.1, 0.16]);
+        }
         assert!(share_found("10 points together", [0.1, 0.1, 0.1, 0.2]) >= 0.85);
     });
 }

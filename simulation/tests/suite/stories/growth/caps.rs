@@ -198,7 +198,7 @@ fn a_long_list_hides_no_value_from_ask() {
         let operator = story.operator();
         operator.run("flag create web");
 
-        let output = operator.attempt("ask 'turn on web for globex' --dry-run");
+        let output = operator.attempt("ask 'turn on web for globex' --plan-only");
         let answer = format!("{}{}", output.stdout, output.stderr);
         assert_says(&answer, "company = Globex or partner = Globex");
     });

@@ -3,7 +3,7 @@
 use featureops_proto::v1;
 use featureops_simulation::story::{DAY, Person, SECOND, Story};
 use prost_types::Struct;
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 pub const TOPICS: [&str; 3] = ["checkout", "pricing", "onboarding"];
@@ -35,7 +35,7 @@ pub fn good_sign(metric: &str) -> i32 {
 }
 
 pub fn pick<T: Copy>(rng: &mut StdRng, all: &[T]) -> T {
-    all[rng.gen_range(0..all.len())]
+    all[rng.random_range(0..all.len())]
 }
 
 pub fn date(seconds: i64) -> String {
@@ -90,7 +90,7 @@ fn import(story: &Story, admin: &Person<'_>, rng: &mut StdRng) -> Vec<Past> {
         let metric = pick(rng, &["purchase", "purchase", "refund"]);
         let sign = pick(rng, &[-1, 0, 1]);
         let lift = f64::from(sign) * 0.1 + (number + 1) as f64 / 10_000.0;
-        let end = (today - rng.gen_range(1..400)) * DAY_SECONDS;
+        let end = (today - rng.random_range(1..400)) * DAY_SECONDS;
 
         let id = format!("{topic} idea {}", 200 + number);
         sheet += &format!("{id},{metric},{lift:.4},0.02,{}\n", date(end));
@@ -118,7 +118,7 @@ pub fn play(story: &Story, admin: &Person<'_>, rng: &mut StdRng) -> Vec<Past> {
 
     let mut start = |number: usize, purchase: i32, refund: i32| {
         let topic = pick(rng, &TOPICS);
-        let author = rng.gen_range(0..PEOPLE.len());
+        let author = rng.random_range(0..PEOPLE.len());
         let flag = format!("{topic}-{number}");
         people[author].run(&format!("flag create {flag}"));
         people[author].run(&format!(
@@ -131,7 +131,7 @@ pub fn play(story: &Story, admin: &Person<'_>, rng: &mut StdRng) -> Vec<Past> {
             author: Some(PEOPLE[author]),
             end: None,
             moves: vec![("purchase", purchase), ("refund", refund)],
-            shipped: Some(purchase >= 0 && rng.gen_bool(0.5)),
+            shipped: Some(purchase >= 0 && rng.random_bool(0.5)),
             improvement: None,
         }
     };

@@ -383,7 +383,7 @@ fn the_holdout_of_a_campaign_is_no_losing_variant() {
         admin.run("metric set purchase --kind proportion --window 1m");
         admin.run("flag create offer --variant coupon=A --variant gift=B --variant wrap=C");
         admin.run(
-            "campaign create offer --metric purchase --no-generation --idea gift --holdout 20% --min-duration 1m",
+            "campaign create offer --primary-metric purchase --no-generation --idea gift --holdout 20% --min-duration 1m",
         );
         story.wait(10 * SECOND);
         admin.run("experiment stop offer-round-1 --ship gift");

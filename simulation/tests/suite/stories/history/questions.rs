@@ -1,6 +1,6 @@
 //! A random question, its naive answer, and its form in each place.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 use serde_json::{Value, json};
 
@@ -52,16 +52,16 @@ impl Question {
             Finding::Change(metric, "lowered", 4),
         ];
         let day = (now / DAY_SECONDS - pick(rng, &[4, 30, 200])) * DAY_SECONDS;
-        let bound = rng.gen_range(0..6);
+        let bound = rng.random_range(0..6);
 
         Self {
-            topic: rng.gen_bool(0.3).then(|| pick(rng, &TOPICS)),
-            author: rng.gen_bool(0.15).then(|| pick(rng, &PEOPLE)),
-            finding: rng.gen_bool(0.7).then(|| pick(rng, &findings)),
-            shipped: rng.gen_bool(0.2).then(|| rng.gen_bool(0.5)),
+            topic: rng.random_bool(0.3).then(|| pick(rng, &TOPICS)),
+            author: rng.random_bool(0.15).then(|| pick(rng, &PEOPLE)),
+            finding: rng.random_bool(0.7).then(|| pick(rng, &findings)),
+            shipped: rng.random_bool(0.2).then(|| rng.random_bool(0.5)),
             since: (bound == 0).then_some(day),
             until: (bound == 1).then_some(day),
-            is_ranked: rng.gen_bool(0.25),
+            is_ranked: rng.random_bool(0.25),
         }
     }
 
@@ -101,7 +101,7 @@ impl Question {
         let opening = pick(rng, &["Which", "How many", "Which of our", "What"]);
         let noun = pick(rng, &["tests", "experiments", "A/B tests"]);
         let mut subject = match self.topic {
-            Some(topic) if rng.gen_bool(0.5) => format!("{topic} {noun}"),
+            Some(topic) if rng.random_bool(0.5) => format!("{topic} {noun}"),
             Some(topic) => format!("{noun} about {topic}"),
             None => noun.to_owned(),
         };

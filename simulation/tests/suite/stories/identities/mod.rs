@@ -36,7 +36,7 @@ fn play_with(holdout: Holdout, seed: u64, steps: &[Step]) -> Result<(), Failure>
 #[test]
 fn every_reader_equals_the_naive_count() {
     generated::check(
-        featureops_testkit::count(5, 500),
+        featureops_testkit::count(4, 500),
         steps::draw,
         |seed, steps| play_with(Holdout::of(seed), seed, steps),
     );

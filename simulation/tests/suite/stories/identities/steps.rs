@@ -1,8 +1,8 @@
 //! What people do in a story of identities, and by which route the node hears of it.
 
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 pub const PEOPLE: usize = 6;
 const DEVICES_PER_PERSON: usize = 2;
@@ -125,12 +125,12 @@ pub enum Step {
 }
 
 fn draw_device(rng: &mut StdRng, owner: usize) -> Device {
-    let number = rng.gen_range(0..DEVICES_PER_PERSON);
+    let number = rng.random_range(0..DEVICES_PER_PERSON);
     Device { owner, number }
 }
 
 fn draw_ids(rng: &mut StdRng, person: usize) -> Ids {
-    match rng.gen_range(0..3) {
+    match rng.random_range(0..3) {
         0 => Ids::User(person),
         1 => Ids::Visitor(draw_device(rng, person)),
         _ => Ids::Both(person, draw_device(rng, person)),
@@ -139,7 +139,7 @@ fn draw_ids(rng: &mut StdRng, person: usize) -> Ids {
 
 fn draw_order(rng: &mut StdRng, ids: Ids, account: usize) -> Order {
     let tracked = *["buy", "buy", "crash"].choose(rng).unwrap();
-    let (route, event) = match rng.gen_range(0..12) {
+    let (route, event) = match rng.random_range(0..12) {
         0 | 1 => (Route::Track, tracked),
         2 => (Route::Segment, tracked),
         3..=5 => (Route::Receipt(*Flag::TESTED.choose(rng).unwrap()), tracked),
@@ -150,28 +150,28 @@ fn draw_order(rng: &mut StdRng, ids: Ids, account: usize) -> Order {
 
     Order {
         ids,
-        account: rng.gen_bool(0.5).then_some(account),
+        account: rng.random_bool(0.5).then_some(account),
         route,
         event,
     }
 }
 
 fn draw_step(rng: &mut StdRng, at: usize) -> Step {
-    let person = rng.gen_range(0..PEOPLE);
+    let person = rng.random_range(0..PEOPLE);
     let ids = draw_ids(rng, person);
-    let account = (person + usize::from(rng.gen_bool(0.3))) % ACCOUNTS;
+    let account = (person + usize::from(rng.random_bool(0.3))) % ACCOUNTS;
     let borrowed = draw_device(rng, (person + 1) % PEOPLE);
     let flags = [Flag::Cart, Flag::Search, Flag::Billing, Flag::Shipped];
 
     // Most orders come after most visits, so that they count.
     let visits_until = if at < STEPS / 2 { 75 } else { 30 };
-    match rng.gen_range(0..100) {
+    match rng.random_range(0..100) {
         0..10 => Step::SignIn(person, draw_device(rng, person)),
         10..12 => Step::SignIn(person, borrowed),
         roll if roll < visits_until => Step::Visit(*flags.choose(rng).unwrap(), ids, account),
         90..95 => Step::Order(draw_order(rng, Ids::Both(person, borrowed), account)),
         95 => Step::Pause,
-        96 if rng.gen_bool(0.3) => Step::Restart,
+        96 if rng.random_bool(0.3) => Step::Restart,
         97..100 if at > STEPS * 2 / 3 => Step::Erase(person),
         _ => Step::Order(draw_order(rng, ids, account)),
     }
@@ -180,8 +180,8 @@ fn draw_step(rng: &mut StdRng, at: usize) -> Step {
 pub fn draw(seed: u64) -> Vec<Step> {
     let mut rng = StdRng::seed_from_u64(seed);
     let mut steps: Vec<Step> = (0..STEPS).map(|at| draw_step(&mut rng, at)).collect();
-    if rng.gen_bool(0.5) {
-        steps.push(Step::Erase(rng.gen_range(0..PEOPLE)));
+    if rng.random_bool(0.5) {
+        steps.push(Step::Erase(rng.random_range(0..PEOPLE)));
     }
     steps
 }

@@ -204,9 +204,7 @@ impl<'a> World<'a> {
             let mut signs = SCRIPT.section(section).iter();
             signs.any(|sign| line.contains(sign.as_str()))
         };
-        if is_in("process") {
-            run_binary(line)
-        } else if is_in("endless") {
+        if is_in("endless") {
             self.admin.attempt_for(line, 2 * SECOND)
         } else {
             self.admin.attempt(line)
@@ -257,19 +255,6 @@ impl<'a> World<'a> {
         let places = self.places.iter();
         places.fold(text, |text, (name, value)| text.replace(value, name))
     }
-}
-
-/// For a command that needs no node, and sets up logging for its whole process.
-fn run_binary(line: &str) -> Output {
-    let beside_tests = || {
-        let tests = std::env::current_exe().unwrap();
-        let build = tests.ancestors().find(|path| path.ends_with("build"));
-        build.unwrap().with_file_name("featureops")
-    };
-    let binary = std::env::var_os("FEATUREOPS_BIN").map_or_else(beside_tests, Into::into);
-    let mut command = std::process::Command::new(binary);
-    command.env_clear().args(shlex::split(line).unwrap());
-    command.output().unwrap().into()
 }
 
 /// Answers every request, for the calls that need an address.

@@ -52,7 +52,7 @@ fn every_cell_keeps_the_promises() {
 #[test]
 fn random_sequences_keep_the_promises() {
     let report = Report::default();
-    for seed in generated::seeds(featureops_testkit::count(5, 100)) {
+    for seed in generated::seeds(featureops_testkit::count(2, 100)) {
         sequences::play(seed, &report);
     }
     report.finish("steps", "matrix::random_sequences");

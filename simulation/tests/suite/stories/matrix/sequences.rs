@@ -2,8 +2,8 @@
 
 use featureops_simulation::story::Story;
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::checks;
 use super::crowd::Users;
@@ -52,7 +52,7 @@ fn draw(rng: &mut StdRng, view: &View) -> Step {
         .collect();
     // For a flag that is off, the console's button and the sentence are those of the operation `restore`.
     let has_only_command = operation.name == "on" && view.cart().disabled;
-    let door = if rng.gen_bool(0.5) || has_only_command {
+    let door = if rng.random_bool(0.5) || has_only_command {
         Door::Command
     } else {
         *doors.choose(rng).unwrap()

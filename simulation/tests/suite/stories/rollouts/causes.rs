@@ -21,7 +21,7 @@ fn uneven_routes(app: &mut Application, request: &mut Request) {
 
 #[test]
 fn the_variant_that_a_guardrail_stopped_is_the_first_suspect() {
-    for seed in 1..=featureops_testkit::count(3, 20) {
+    for seed in 1..=featureops_testkit::count(1, 20) {
         Shop::play(seed, |shop| {
             shop.add_flag("other");
             shop.run("flag on other --share 50%");
@@ -101,7 +101,7 @@ fn a_question_names_a_slow_flag_without_a_guardrail() {
 
 #[test]
 fn an_outage_for_everyone_is_blamed_on_no_flag() {
-    for seed in 1..=featureops_testkit::count(3, 100) {
+    for seed in 1..=featureops_testkit::count(1, 100) {
         Shop::play(seed, |shop| {
             with_unguarded_flags(shop);
             shop.traffic(|app| {

@@ -48,6 +48,10 @@ impl Receiver {
         }
     }
 
+    pub fn events(&self) -> Vec<Value> {
+        self.events.lock().clone()
+    }
+
     pub fn types(&self) -> Vec<String> {
         self.events
             .lock()

@@ -57,13 +57,8 @@ fn a_cold_start_is_tolerated_and_later_slowness_is_not() {
 }
 
 /// Whether the variant loses traffic when an increase moves large users into it, and it is slow for some seconds.
-fn loses_traffic_with_large_users(level: Option<u32>, slow_seconds: u64) -> bool {
-    let config = NodeConfig {
-        feature_level_max: level,
-        ..NodeConfig::default()
-    };
-
-    Story::play_on(config, 1, |story| {
+fn loses_traffic_with_large_users(slow_seconds: u64) -> bool {
+    Story::play_on(NodeConfig::default(), 1, |story| {
         let shop = Shop::open(story, "1s", 1);
         let mut warm_ms = None;
         shop.traffic(move |app| {
@@ -91,11 +86,8 @@ fn loses_traffic_with_large_users(level: Option<u32>, slow_seconds: u64) -> bool
 
 #[test]
 fn large_users_who_join_during_a_cold_start_count_as_slow_only_after_it() {
-    assert!(!loses_traffic_with_large_users(None, 2));
-    assert!(loses_traffic_with_large_users(None, 60));
-
-    // The released policy shows that this traffic misleads the check of large users.
-    assert!(loses_traffic_with_large_users(Some(9), 2));
+    assert!(!loses_traffic_with_large_users(2));
+    assert!(loses_traffic_with_large_users(60));
 }
 
 #[test]
@@ -119,7 +111,7 @@ fn a_stage_that_ends_during_its_cold_start_waits_for_evidence_on_latency() {
 
 #[test]
 fn retries_of_a_few_failures_reduce_no_traffic() {
-    for seed in 1..=3 {
+    for seed in 1..=featureops_testkit::count(1, 3) {
         Shop::play(seed, |shop| {
             shop.traffic(|app| {
                 let mut unlucky = Vec::new();

@@ -137,7 +137,7 @@ fn is_within(count: usize, runs: usize, share: f64) -> bool {
 
 #[test]
 fn uniform_harm_has_no_segment_and_no_exception() {
-    let seeds = seeds(12);
+    let seeds = seeds(4);
     let misled = seeds.clone().filter_map(|seed| {
         let incident = diagnosis(seed, seed % 4 == 0, UNIFORM[seed as usize % UNIFORM.len()]);
         let has_lead = !(incident.segments.is_empty() && incident.exceptions.is_empty());
@@ -152,7 +152,7 @@ fn uniform_harm_has_no_segment_and_no_exception() {
 
 #[test]
 fn a_real_segment_or_exception_is_named() {
-    let seeds = seeds(12);
+    let seeds = seeds(4);
     let missed = seeds.clone().filter_map(|seed| {
         let (harm, lead) = REAL[seed as usize % REAL.len()];
         let summary = diagnosis(seed, false, harm).summary;

@@ -6,7 +6,7 @@ mod causes;
 mod company;
 mod completion;
 mod doubts;
-mod endpoints;
+pub mod endpoints;
 mod harmed_users;
 mod incidents;
 mod leads;

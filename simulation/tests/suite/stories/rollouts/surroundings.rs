@@ -34,7 +34,7 @@ fn the_first_moments_of_an_outage_convict_no_thin_route() {
         }
     };
 
-    for seed in 1..=5 {
+    for seed in 1..=featureops_testkit::count(2, 5) {
         Shop::play(seed, |shop| {
             shop.traffic(failing(0.003));
             shop.start_rollout("--stages 50:1h,100");

@@ -3,7 +3,6 @@
 use featureops_proto::timestamp;
 use featureops_proto::v1::ExperimentResult;
 use featureops_proto::v1::experiment_result::Reading;
-use featureops_server::config::NodeConfig;
 use featureops_simulation::story::{HOUR, MINUTE, SECOND, Story};
 
 use super::{DAY_MS, HOUR_MS, csv, status, totals};
@@ -177,25 +176,6 @@ fn a_guardrail_without_a_direction_holds_the_verdict_until_it_has_one() {
             );
         });
     }
-}
-
-#[test]
-fn a_metric_from_before_level_9_counts_as_chosen() {
-    let config = NodeConfig {
-        feature_level_max: Some(8),
-        ..NodeConfig::default()
-    };
-    Story::play_on(config, 1, |story| {
-        let operator = story.operator();
-
-        assert!(operator.json("metric set visit --event visit")["directionAssumed"].is_null());
-        assert_says(
-            &operator
-                .attempt("metric set visit --event visit --window 31d")
-                .stderr,
-            "level",
-        );
-    });
 }
 
 #[test]

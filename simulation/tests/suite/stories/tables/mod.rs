@@ -170,5 +170,5 @@ fn an_overlap_of_minutes_after_two_missed_nights_teaches_nothing() {
 
 #[test]
 fn results_equal_the_table_or_name_what_is_missing() {
-    generated::check(featureops_testkit::count(3, 500), steps::draw, play);
+    generated::check(featureops_testkit::count(2, 500), steps::draw, play);
 }

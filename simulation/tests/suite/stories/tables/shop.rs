@@ -1,6 +1,6 @@
 //! A shop's own tables, and what its metrics mean. The variant doubles the share of buyers.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use rand::rngs::StdRng;
 
 use super::HOUR_MS;
@@ -144,11 +144,11 @@ impl Shop {
         let unit = self.next_unit();
         let is_treated = treatment == Some(true);
         let rng = &mut self.rng;
-        let buys = rng.gen_bool(if is_treated { 0.7 } else { 0.35 });
-        let orders = if buys { rng.gen_range(1..=2) } else { 0 };
+        let buys = rng.random_bool(if is_treated { 0.7 } else { 0.35 });
+        let orders = if buys { rng.random_range(1..=2) } else { 0 };
         let mut order_ms = time_ms;
         for nth in 0..orders {
-            order_ms += rng.gen_range(60..36_000) * 1_000;
+            order_ms += rng.random_range(60..36_000) * 1_000;
             let names_visitor =
                 unit.starts_with('v') && (nth == 0 || self.setting.links == Links::OnEveryOrder);
             let payment_ms = i64::from(is_treated) * self.setting.payment_hours * HOUR_MS;
@@ -157,10 +157,14 @@ impl Shop {
                 user: self.exposures.len(),
                 visitor: names_visitor.then(|| unit.clone()),
                 time_ms: order_ms,
-                total: f64::from(rng.gen_range(40..80)) / 4.0,
-                category: if rng.gen_bool(0.4) { "books" } else { "toys" },
-                coupon: rng.gen_bool(0.3).then_some("SPRING"),
-                paid_ms: rng.gen_bool(0.9).then_some(order_ms + payment_ms),
+                total: f64::from(rng.random_range(40..80)) / 4.0,
+                category: if rng.random_bool(0.4) {
+                    "books"
+                } else {
+                    "toys"
+                },
+                coupon: rng.random_bool(0.3).then_some("SPRING"),
+                paid_ms: rng.random_bool(0.9).then_some(order_ms + payment_ms),
             });
         }
 

@@ -1,8 +1,8 @@
 //! What a story is set in, and its steps. Each is drawn independently of the others.
 
 use rand::rngs::StdRng;
-use rand::seq::SliceRandom as _;
-use rand::{Rng as _, SeedableRng as _};
+use rand::seq::IndexedRandom as _;
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::DEFAULT_RETENTION_DAYS;
 use super::export::Exporter;
@@ -58,15 +58,15 @@ impl Setting {
     pub fn draw(seed: u64) -> Self {
         use Experiment::{Autopilot, EvenSplit, Loaded, LoadedWithRamp, WithDuration};
         let rng = &mut StdRng::seed_from_u64(!seed);
-        let replaces = rng.gen_bool(0.75);
+        let replaces = rng.random_bool(0.75);
         Self {
             experiment: *[EvenSplit, WithDuration, Autopilot, Loaded, LoadedWithRamp]
                 .choose(rng)
                 .unwrap(),
             exporter: *Exporter::ALL.choose(rng).unwrap(),
             replaces,
-            payment_hours: if replaces && rng.gen_bool(0.5) {
-                rng.gen_range(1..=40)
+            payment_hours: if replaces && rng.random_bool(0.5) {
+                rng.random_range(1..=40)
             } else {
                 0
             },
@@ -78,19 +78,19 @@ impl Setting {
             ]
             .choose(rng)
             .unwrap(),
-            starts_late: rng.gen_bool(if replaces { 0.1 } else { 0.5 }),
-            guardrail: match rng.gen_range(0..8) {
+            starts_late: rng.random_bool(if replaces { 0.1 } else { 0.5 }),
+            guardrail: match rng.random_range(0..8) {
                 0 => Some(Direction::Higher),
                 1 => Some(Direction::Lower),
                 2 | 3 => Some(Direction::Unchosen),
                 _ => None,
             },
-            retention_days: if rng.gen_bool(0.3) {
-                rng.gen_range(SHORT_RETENTION_DAYS)
+            retention_days: if rng.random_bool(0.3) {
+                rng.random_range(SHORT_RETENTION_DAYS)
             } else {
                 DEFAULT_RETENTION_DAYS
             },
-            heeds_warnings: rng.gen_bool(0.6),
+            heeds_warnings: rng.random_bool(0.6),
         }
     }
 
@@ -124,11 +124,11 @@ pub enum Step {
 
 pub fn draw(seed: u64) -> Vec<Step> {
     let rng = &mut StdRng::seed_from_u64(seed);
-    let count = rng.gen_range(10..=30);
+    let count = rng.random_range(10..=30);
     let step = |_| {
         let column = *Column::ALL.choose(rng).unwrap();
-        match rng.gen_range(0..33) {
-            0 | 1 => Step::MissNights(rng.gen_range(1..=4)),
+        match rng.random_range(0..33) {
+            0 | 1 => Step::MissNights(rng.random_range(1..=4)),
             2 => Step::LoadHalfAFile,
             3 => Step::DropColumn(column),
             4 => Step::RenameColumn(column),
@@ -140,7 +140,7 @@ pub fn draw(seed: u64) -> Vec<Step> {
             13 | 14 => Step::ReloadEverything,
             15 => Step::RestartNode,
             18 => Step::ChooseDirection,
-            19 => Step::SetRetention(rng.gen_range(SHORT_RETENTION_DAYS)),
+            19 => Step::SetRetention(rng.random_range(SHORT_RETENTION_DAYS)),
             _ => Step::Night,
         }
     };

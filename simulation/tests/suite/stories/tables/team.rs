@@ -6,7 +6,7 @@ use std::ops::Range;
 use featureops_proto::timestamp;
 use featureops_simulation::story::{HOUR, MINUTE, SECOND, Story};
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::export::{Cell, Exporter};
 use super::retention::Watch;
@@ -175,7 +175,11 @@ impl<'a> Team<'a> {
         if setting.is_loaded() {
             let is_ramping = setting.experiment == Experiment::LoadedWithRamp
                 && self.now_ms() < self.start_ms + RAMP_MS;
-            return Some(self.shop.rng.gen_bool(if is_ramping { 0.1 } else { 0.5 }));
+            return Some(
+                self.shop
+                    .rng
+                    .random_bool(if is_ramping { 0.1 } else { 0.5 }),
+            );
         }
         let answer = evaluate(self.story, &self.shop.next_unit());
         (!answer.receipt.is_empty()).then(|| answer.variant() == "on")

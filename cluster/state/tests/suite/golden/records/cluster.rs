@@ -26,6 +26,7 @@ pub fn header() -> HeaderRecord {
         budgets: None,
         feature_level: 0,
         restored: None,
+        upgrade: None,
     }
 }
 

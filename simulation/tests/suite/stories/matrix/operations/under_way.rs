@@ -165,7 +165,7 @@ pub static ALL: &[Operation] = &[
         .steers(&[Experiment, Guardrail])
         .say("stop the experiment cart-test")
         .form(EXPERIMENT_PAGE, &[], &["stop"]),
-    operation("ship", "experiment stop {experiment} --ship on --reason {why}")
+    operation("ship", "experiment stop {experiment} --ship on --conclusion {why}")
         .home("experiment")
         .users(EveryoneElse)
         .fields(&["flags/cart/defaultVariant", "flags/cart/rules/always", "flags/cart/targeting", "flags/cart/rules/*not in-segment", "flags/cart/autonomy/growth"])

@@ -2,7 +2,7 @@
 
 use featureops_simulation::story::Story;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 use serde_json::Value;
 
 use super::super::csv;
@@ -210,19 +210,19 @@ fn few_tests_without_an_effect_have_a_segment_or_a_rule() {
         let mut with_segment = 0.0;
         let mut with_rule = 0.0;
 
-        for seed in seeds(featureops_testkit::count(10, 400)) {
+        for seed in seeds(featureops_testkit::count(4, 400)) {
             // Who pays depends on the plan and the tenure, and never on the variant.
             let rng = &mut StdRng::seed_from_u64(seed);
             let row = |user: u32| {
-                let plan: u32 = rng.gen_range(0..2);
-                let tenure: u32 = rng.gen_range(0..100);
+                let plan: u32 = rng.random_range(0..2);
+                let tenure: u32 = rng.random_range(0..100);
                 let rate = 0.05 + 0.1 * f64::from(plan) + 0.001 * f64::from(tenure);
                 format!(
                     "{user},{},p{plan},c{},d{},{tenure},{}",
-                    VARIANTS[rng.gen_range(0..2)],
-                    rng.gen_range(0..4),
-                    rng.gen_range(0..2),
-                    u8::from(rng.gen_bool(rate))
+                    VARIANTS[rng.random_range(0..2)],
+                    rng.random_range(0..4),
+                    rng.random_range(0..2),
+                    u8::from(rng.random_bool(rate))
                 )
             };
             let header = "user_id,variant,plan,country,device,tenure,paid";

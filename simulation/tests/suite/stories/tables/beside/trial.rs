@@ -6,7 +6,7 @@ use featureops_proto::{timestamp, v1};
 use featureops_simulation::story::{HOUR, SECOND, Story};
 use prost_types::Struct;
 use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
+use rand::{RngExt as _, SeedableRng as _};
 
 use super::super::{DAY_MS, csv};
 use super::{Beside, User, compare, items, number};
@@ -45,7 +45,7 @@ impl Setting {
     /// Any ten seeds in a row have every source with every effect.
     fn draw(seed: u64) -> Self {
         let rng = &mut StdRng::seed_from_u64(seed);
-        let window_days = rng.gen_range(3..=5);
+        let window_days = rng.random_range(3..=5);
         let sources = [
             Source::Loaded,
             Source::Application,
@@ -58,8 +58,8 @@ impl Setting {
             source: sources[seed as usize % 5],
             effect: [Effect::PaySooner, Effect::PayMoreOften][seed as usize % 2],
             window_days,
-            days: window_days + rng.gen_range(5..=6),
-            misses_last_load: rng.gen_bool(0.5),
+            days: window_days + rng.random_range(5..=6),
+            misses_last_load: rng.random_bool(0.5),
         }
     }
 

@@ -1,0 +1,207 @@
+//! The raise to the current feature level, which brings running work to today's rules. Nobody's variant changes.
+
+use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::rules_versions;
+use featureops_proto::log::{ExperimentRecord, UpgradeRecord};
+use featureops_proto::v1::upgrade_effect::Kind;
+use featureops_proto::v1::{Guard, UpgradeEffect};
+use featureops_proto::{Collection, Name, timestamp};
+
+use super::course::new_course;
+use super::{Context, flag_changed, flag_name};
+use crate::State;
+use crate::effect::Effect;
+use crate::feature_levels::FEATURE_LEVEL;
+use crate::guards::rollouts::active;
+use crate::replay::levels;
+use crate::state::{Key, key};
+use crate::store::Resource as _;
+
+/// How long an upgrade's effects are shown after the raise.
+const SHOWN_MS: i64 = 30 * 86_400_000;
+/// The most resources of one kind that the audit record names.
+const MAX_AUDITED: usize = 20;
+
+fn experiment_name(record: &ExperimentRecord) -> String {
+    Name::format(
+        &record.environment,
+        Collection::Experiments,
+        &record.experiment,
+    )
+}
+
+/// A part of the audit record's detail. Empty without names.
+fn audited(what: &str, names: &[String]) -> String {
+    let Some(named) = names.chunks(MAX_AUDITED).next() else {
+        return String::new();
+    };
+    match names.len() - named.len() {
+        0 => format!("; {what}: {}", named.join(", ")),
+        more => format!("; {what}: {} and {more} more", named.join(", ")),
+    }
+}
+
+impl State {
+    /// The running and paused experiments that started under earlier rules, with the version of those.
+    fn outdated_experiments(&self) -> impl Iterator<Item = (&ExperimentRecord, u32)> {
+        self.unarchived_experiments()
+            .filter(|record| record.start_ms != 0 && record.end_ms == 0)
+            .filter_map(|record| Some((record, record.definition.as_ref()?.rules_version)))
+            .filter(|(_, version)| *version < rules_versions::CURRENT)
+    }
+
+    fn rollouts_without_course(&self) -> impl Iterator<Item = &Key> {
+        self.flags
+            .iter()
+            .filter(|(_, record)| active(record).is_some_and(|rollout| rollout.course.is_none()))
+            .map(|(flag, _)| flag)
+    }
+
+    /// Returns what the audit record says about it.
+    pub(super) fn migrate(
+        &mut self,
+        ctx: &Context,
+        from_level: u32,
+        lost_guardrails: &[String],
+        effects: &mut Vec<Effect>,
+    ) -> String {
+        let level_10_ms = if from_level < levels::EXCLUDED_SEGMENTS {
+            ctx.now_ms
+        } else {
+            self.last_raise_ms()
+        };
+        self.upgrade = Some(UpgradeRecord {
+            position: ctx.position,
+            time_ms: ctx.now_ms,
+            from_level,
+            level_10_ms,
+            lost_guardrails: lost_guardrails.to_vec(),
+        });
+
+        let experiments = self.migrate_experiments(ctx, effects);
+        let rollouts = self.migrate_rollouts(ctx, effects);
+        audited("migrated experiments", &experiments)
+            + &audited("restarted the stage of", &rollouts)
+            + &audited("discarded the guardrails of", lost_guardrails)
+    }
+
+    /// Returns the experiments' names.
+    fn migrate_experiments(&mut self, ctx: &Context, effects: &mut Vec<Effect>) -> Vec<String> {
+        let outdated: Vec<u32> = self
+            .outdated_experiments()
+            .map(|(record, _)| record.number)
+            .collect();
+
+        let mut names = Vec::new();
+        for number in outdated {
+            let Some(record) = self.experiment_mut(number) else {
+                continue;
+            };
+            names.push(experiment_name(record));
+            let definition = record.definition.get_or_insert_default();
+
+            // Without phases, counts by window were never stored, and a higher version would claim that they were.
+            if definition.rules_version >= rules_versions::PHASES {
+                definition.rules_version = rules_versions::CURRENT;
+            }
+
+            let flag = key(&record.environment, &definition.flag);
+            self.supersede_growth(ctx, &flag, effects);
+            effects.push(Effect::ExperimentChanged { number });
+        }
+        names
+    }
+
+    /// Returns the names of the rollouts' flags.
+    fn migrate_rollouts(&mut self, ctx: &Context, effects: &mut Vec<Effect>) -> Vec<String> {
+        let flags: Vec<Key> = self.rollouts_without_course().cloned().collect();
+        for flag in &flags {
+            if let Some(rollout) = self.rollout_mut(flag) {
+                rollout.course = Some(new_course(ctx.now_ms));
+                rollout.stage_time = Some(timestamp(ctx.now_ms));
+            }
+            self.note_share_reached(ctx.now_ms, flag);
+            effects.push(flag_changed(flag));
+        }
+        flags.iter().map(flag_name).collect()
+    }
+
+    fn last_raise_ms(&self) -> i64 {
+        let raise = AuditAction::ClusterRaiseLevel;
+        self.audit.latest_possible_ms(raise).unwrap_or(0)
+    }
+
+    /// Whether every exposure since a time has recorded all of its user's segments.
+    #[must_use]
+    pub fn records_all_segments_since(&self, since_ms: i64) -> bool {
+        match (&self.upgrade, self.feature_level()) {
+            (Some(upgrade), _) => since_ms > upgrade.level_10_ms,
+            (None, FEATURE_LEVEL) => true,
+            (None, levels::EXCLUDED_SEGMENTS) => since_ms > self.last_raise_ms(),
+            (None, _) => false,
+        }
+    }
+
+    /// The raise to the current level, unless the cluster was founded at it or has not reached it.
+    #[must_use]
+    pub const fn upgrade(&self) -> Option<&UpgradeRecord> {
+        self.upgrade.as_ref()
+    }
+
+    /// The raise, for as long as its effects are shown.
+    #[must_use]
+    pub fn recent_upgrade(&self) -> Option<&UpgradeRecord> {
+        self.upgrade()
+            .filter(|upgrade| self.log_time_ms() - upgrade.time_ms < SHOWN_MS)
+    }
+
+    /// The flags whose guardrails the raise will discard, or has recently discarded while nobody has set them again.
+    #[must_use]
+    pub fn lost_guardrails(&self) -> Vec<String> {
+        let is_unguarded = |name: &&String| {
+            Name::parse(name, Collection::Flags).is_ok_and(|name| {
+                let record = self.flags.get(&key(name.environment, name.id));
+                record.is_some_and(|record| !record.archived)
+                    && self.stored::<Guard>(name.environment, name.id).is_none()
+            })
+        };
+        let hidden = self.store.unindexed(Guard::COLLECTION).map(flag_name);
+        let discarded = self
+            .recent_upgrade()
+            .into_iter()
+            .flat_map(|upgrade| &upgrade.lost_guardrails);
+
+        hidden
+            .chain(discarded.filter(is_unguarded).cloned())
+            .collect()
+    }
+
+    /// What the raise will do to running work, and what it leaves for a person.
+    #[must_use]
+    pub fn upgrade_effects(&self) -> Vec<UpgradeEffect> {
+        let experiments = self.outdated_experiments().map(|(record, version)| {
+            let kind = if version < rules_versions::PHASES {
+                Kind::ExperimentNeedsRestart
+            } else {
+                Kind::ExperimentMigrates
+            };
+            (kind, experiment_name(record))
+        });
+        let rollouts = self
+            .rollouts_without_course()
+            .map(|flag| (Kind::RolloutMigrates, flag_name(flag)));
+        let guardrails = self
+            .lost_guardrails()
+            .into_iter()
+            .map(|name| (Kind::LostGuardrails, name));
+
+        guardrails
+            .chain(experiments)
+            .chain(rollouts)
+            .map(|(kind, name)| UpgradeEffect {
+                kind: kind.into(),
+                name,
+            })
+            .collect()
+    }
+}

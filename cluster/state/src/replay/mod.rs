@@ -1,0 +1,7 @@
+//! What only entries below the current feature level reach.
+//!
+//! The log records no outcomes, so an old entry must be applied exactly as it first was, even where it was refused.
+//! Nothing here may change its behavior, or call a function whose behavior changes. `tests/logs` holds logs that check it.
+
+pub(crate) mod commands;
+pub mod levels;
