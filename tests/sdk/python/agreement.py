@@ -42,6 +42,8 @@ ROLLOUTS = {
     "for-staff": "--stages 70:1d,100 --for 'in-segment(staff)'",
     "launched": "--stages 50:1s,100:1s",
 }
+VARIANTS_SERVED = {key: {"a", "b"} for key in EXPERIMENTS | ROLLOUTS} | {"stopped-by-trip": {"a"}, "launched": {"b"}}
+CONTEXTS_MAX = 400
 
 
 def read(client: OpenFeatureClient, flags: list[str], contexts: list[Json]) -> Answers:
@@ -158,13 +160,18 @@ class Agreement(NodeTest):
             found = self.post("/featureops.v1.EvaluationService/EvaluateAll", request)["evaluations"]
             return {own["flag"]: own.get("variant") for own in found}
 
+        def variants_served() -> dict[str, set[str | None]]:
+            return {key: {served[key] for served in expected} for key in VARIANTS_SERVED}
+
         expected = [on_node(fields) for fields in contexts]
+        # Each cluster draws its own salts, so a variant with a small share can miss all of the first users.
+        while variants_served() != VARIANTS_SERVED and len(contexts) < CONTEXTS_MAX:
+            contexts.append(generated.context(rng, len(contexts), awkward=False))
+            expected.append(on_node(contexts[-1]))
+        self.assertEqual(variants_served(), VARIANTS_SERVED)
         for fields, served in zip(contexts, expected, strict=True):
             for key in native:
                 self.assertEqual(served[key], generated.expected(native, key, fields, version), (native[key], fields))
-        for key in EXPERIMENTS | ROLLOUTS:
-            variants = {"stopped-by-trip": {"a"}, "launched": {"b"}}.get(key, {"a", "b"})
-            self.assertEqual({served[key] for served in expected}, variants, key)
 
         # The relay comes first, while it has no answer cached and no user is enrolled.
         # Python's requests are slow, so its single reads through the relay take only the first contexts.
@@ -212,7 +219,10 @@ class Agreement(NodeTest):
         # The relay has the node's evaluator, so only the lists are beyond it. These contexts are not in its cache.
         self.expect_current(edge, False)
         unlisted = [key for key in native if not reads_any(native, key, lists)]
-        new = [generated.context(rng, number, awkward=number % 2 == 0) for number in range(200, 200 + usual)]
+        new = [
+            generated.context(rng, number, awkward=number % 2 == 0)
+            for number in range(CONTEXTS_MAX, CONTEXTS_MAX + usual)
+        ]
         for fields, own in zip(new, self.over_ofrep(edge, environment, flags, new, bulk=True), strict=True):
             served = on_node(fields)
             for key in [*unlisted, *(key for key in flags if key.startswith("logic")), *everywhere]:
