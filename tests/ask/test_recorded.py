@@ -57,12 +57,7 @@ class Recorded(unittest.TestCase):
             for number in range(FLAGS)
         ]
         for start in range(0, FLAGS, 2_500):
-            self.assertNotIn(
-                "code",
-                answer_to(
-                    self.node, "EnvironmentService/ImportFlags", parent=PARENT, flags=flags[start : start + 2_500]
-                ),
-            )
+            self.node.write("EnvironmentService/ImportFlags", parent=PARENT, flags=flags[start : start + 2_500])
         self.node.read("flag create zebra-stripes")
 
         self.replies = [json.dumps({"english": "", "reply": {"action": "kill", "flags": ["zebra-stripes"]}})]

@@ -8,6 +8,7 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
+import uuid
 from collections.abc import Mapping
 from datetime import UTC, datetime
 from http import HTTPStatus
@@ -20,6 +21,7 @@ from harness.variables import BINARY
 from harness.waiting import wait_for
 
 RETRY_SECONDS = 0.5
+WRITE_ATTEMPTS = 6
 UNREACHABLE_EXIT_CODES = (6, 7)
 Headers = Mapping[str, str] | None
 
@@ -199,6 +201,17 @@ class Client:
     def call(self, method: str, body: Mapping[str, Any] | None = None, who: str = "", /, **fields: Any) -> Any:
         """Calls a method that must succeed, and returns the response. The request is `body` with `fields` added."""
         return self.fetch(f"/featureops.v1.{method}", {**(body or {}), **fields}, self.secret(who))
+
+    def write(self, method: str, /, **fields: Any) -> Any:
+        """Makes a large write as a client must: it repeats the request under one id while the outcome is unknown."""
+        request = {**fields, "requestId": str(uuid.uuid4())}
+        for _ in range(WRITE_ATTEMPTS):
+            status, response = self.try_call(method, request)
+            if response.get("reason") != "UNKNOWN_OUTCOME":
+                break
+        if status != HTTPStatus.OK:
+            raise AssertionError(f"{method} failed with {status}: {response}")
+        return response
 
     def wait_for_tick(self) -> None:
         """Waits until cluster time, which advances in ticks, is later than all that has happened so far."""
