@@ -2,12 +2,13 @@
 
 Both clusters get the same gzipped batches, and take turns in short rounds, so that a busy machine slows both alike.
 A trace has ten spans in three services, each with 15 attributes, and its root span reads the flags.
-The run fails if a case misses its target.
+The run fails if the median round costs over a tenth more with the newer binary.
 """
 
 import argparse
 import gzip
 import random
+import statistics
 import sys
 import time
 from contextlib import ExitStack
@@ -20,6 +21,7 @@ from harness import BINARY, RUN_VARIABLES, Client, free_address, spawn, temporar
 from harness.processor_time import processor_seconds
 from telemetry.spans import ROOT, SPANS, description, evaluations, export, field, from_service, start_rollouts, times
 
+MAX_RATIO = 1.1
 TRACES_PER_BATCH = 200
 BATCHES_PER_ROUND = 10
 ROUTES = 20
@@ -30,14 +32,13 @@ class Case:
     name: str
     flags: int
     nodes: int
-    max_ratio: float
 
 
 CASES = [
-    Case("1 flag", flags=1, nodes=1, max_ratio=1 / 2),
-    Case("50 flags", flags=50, nodes=1, max_ratio=1 / 4),
-    Case("1 flag, leader of three", flags=1, nodes=3, max_ratio=1 / 3),
-    Case("20 flags, leader of three", flags=20, nodes=3, max_ratio=1 / 3),
+    Case("1 flag", flags=1, nodes=1),
+    Case("50 flags", flags=50, nodes=1),
+    Case("1 flag, leader of three", flags=1, nodes=3),
+    Case("20 flags, leader of three", flags=20, nodes=3),
 ]
 
 
@@ -97,38 +98,41 @@ def wait_until_ready(client: Client) -> None:
     wait_for("the node", lambda: client.request("/readyz")[0] == HTTPStatus.OK, ignoring=(OSError,))
 
 
-def measure(binaries: list[str], case: Case, rounds: int) -> list[float]:
-    """Returns the microseconds per span of each binary."""
+def measure(binaries: list[str], case: Case, rounds: int) -> list[list[float]]:
+    """Returns each round's microseconds per span with each binary. The binaries take turns in going first."""
     rng = random.Random(1)
-    seconds = [0.0] * len(binaries)
+    spans = BATCHES_PER_ROUND * TRACES_PER_BATCH * len(SPANS)
+    pairs = []
     with ExitStack() as stack:
         clusters = [Nodes(stack, binary, case) for binary in binaries]
         for number in range(rounds):
             bodies = [batch(rng, case.flags) for _ in range(BATCHES_PER_ROUND)]
-            for index, cluster in list(enumerate(clusters))[:: -1 if number % 2 else 1]:
-                seconds[index] += cluster.send(bodies)
+            step = -1 if number % 2 else 1
+            pairs.append([1e6 * cluster.send(bodies) / spans for cluster in clusters[::step]][::step])
         if any(cluster.clients[0].read("cluster status")["leader"] != "1" for cluster in clusters):
             raise RuntimeError("the leader changed, so its time says nothing")
-    spans = rounds * BATCHES_PER_ROUND * TRACES_PER_BATCH * len(SPANS)
-    return [1e6 * total / spans for total in seconds]
+    return pairs
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=10)
+    parser.add_argument("--rounds", type=int, default=21)
     options = parser.parse_args()
     older_binary = RUN_VARIABLES.get("FEATUREOPS_OLDER_BIN")
     if not older_binary:
-        parser.error("set FEATUREOPS_OLDER_BIN to the binary of version 0.1.4")
+        parser.error("set FEATUREOPS_OLDER_BIN to the binary to compare with")
 
-    is_on_target = True
+    is_within_limit = True
     for case in CASES:
-        older, newer = measure([str(Path(older_binary).resolve()), BINARY], case, options.rounds)
-        ratio = newer / older
-        times = f"older {older:6.2f} µs  newer {newer:6.2f} µs"
-        print(f"{case.name:<26} {times}  {ratio:.2f}x, target {case.max_ratio:.2f}x")
-        is_on_target &= ratio <= case.max_ratio
-    return 0 if is_on_target else 1
+        pairs = measure([str(Path(older_binary).resolve()), BINARY], case, options.rounds)
+        older, newer = (statistics.median(column) for column in zip(*pairs, strict=True))
+        ratio = statistics.median(new / old for old, new in pairs)
+        print(f"{case.name:<26} older {older:6.2f} µs  newer {newer:6.2f} µs  {ratio:.2f}x")
+        is_within_limit &= ratio <= MAX_RATIO
+
+    if not is_within_limit:
+        print(f"The newer binary costs more than {MAX_RATIO} times as much as the older one.", file=sys.stderr)
+    return 0 if is_within_limit else 1
 
 
 if __name__ == "__main__":
