@@ -63,9 +63,7 @@ class Fields(NodeTest):
 
         def promoted(key, edit):
             node.call("FlagService/SetFlag", write(key, edit, staging))
-            node.call(
-                "EnvironmentService/PromoteFlags", {"from": staging, "to": HERE, "flags": [key], "keepLabels": False}
-            )
+            node.call("EnvironmentService/PromoteFlags", {"from": staging, "to": HERE, "flags": [key]})
 
         def reverted(key, edit):
             for fields in (edit, {}):

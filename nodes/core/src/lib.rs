@@ -7,7 +7,6 @@ pub mod capture;
 mod concurrent;
 pub mod consequences;
 pub mod definition;
-pub mod directions;
 pub mod draining;
 pub mod gather;
 mod handle;

@@ -238,7 +238,6 @@ pub async fn run(
 
     let server = &Node {
         environment,
-        is_confirmed: arguments.get("confirm") == Some(&Value::Bool(true)),
         ..server.clone()
     };
 

@@ -236,7 +236,6 @@ impl ServerHandler for Agent {
             agent,
             authorization: header.or(authorization),
             timeout,
-            is_confirmed: false,
         };
 
         let result = calls::run(

@@ -137,7 +137,6 @@ pub fn run(
         agent: "ask".to_owned(),
         authorization: None,
         timeout,
-        is_confirmed: false,
     };
 
     let tool = Permissions::default()

@@ -301,14 +301,12 @@ impl Node {
         })
     }
 
-    /// Turns the event history on, unless it was ever set. `featureops serve` does this for a new cluster.
+    /// Turns the event history on, unless it was ever set. `featureops serve` does this for a new single node.
     ///
     /// # Errors
     /// The log did not take the setting.
     pub async fn enable_history(&self) -> Result<(), StartError> {
-        history::begin(&self.host, "")
-            .await
-            .map_err(StartError::new)
+        history::enable(&self.host).await.map_err(StartError::new)
     }
 
     /// Where the node listens.

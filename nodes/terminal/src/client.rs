@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use featureops_proto::STALE_HEADER;
 use featureops_proto::internal::backoff::{Backoff, jittered};
-use featureops_text::internal::consequences::{CONFIRM, CONFIRM_YES, UNCONFIRMED};
+use featureops_text::internal::consequences::{CONFIRM, CONFIRM_DESTRUCTIVE, UNCONFIRMED};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -69,8 +69,8 @@ pub struct Client {
     /// Whether a node has answered any request.
     has_answered: Arc<AtomicBool>,
     warnings: Warnings,
-    /// Whether writes confirm their consequences in advance.
-    pub(crate) is_confirmed: bool,
+    /// Whether a person at a terminal is asked before a destructive write.
+    pub(crate) asks: bool,
     pub(crate) recording: Option<crate::recording::Recording>,
 }
 
@@ -94,7 +94,7 @@ impl Client {
             has_warned: Arc::default(),
             has_answered: Arc::default(),
             warnings: Warnings::default(),
-            is_confirmed: settings.is_confirmed,
+            asks: true,
         })
     }
 
@@ -269,10 +269,11 @@ impl Client {
     }
 
     async fn attempts(&self, intent: Intent<'_>, mut call: Attempt<'_>) -> Result<Answer, Failure> {
-        if matches!(intent, Intent::Write { .. }) {
+        let is_write = matches!(intent, Intent::Write { .. });
+        if is_write {
             self.channel()?;
         }
-        let mut is_confirmed = self.is_confirmed;
+        let mut asks = is_write && self.asks && consequences::has_person();
         let mut deadline = tokio::time::Instant::now() + self.timeout;
         let mut may_have_arrived = false;
         let mut backoff = RETRY;
@@ -281,8 +282,7 @@ impl Client {
             self.server().await;
             let began = tokio::time::Instant::now();
             let left = deadline.saturating_duration_since(began);
-            let mut send =
-                |channel: Channel| call(channel, self.request_until(deadline, is_confirmed));
+            let mut send = |channel: Channel| call(channel, self.request_until(deadline, asks));
             let is_final = |status: &Status| {
                 may_have_arrived |= is_in_doubt(status);
                 !can_repeat(status)
@@ -312,11 +312,15 @@ impl Client {
                 Err(_) => Status::deadline_exceeded(""),
             };
 
-            if !is_confirmed && reason(&status) == UNCONFIRMED {
+            if asks && reason(&status) == UNCONFIRMED {
                 let found = consequences::of(status.metadata()).unwrap_or_default();
-                self.warnings.confirm(&found)?;
+                if !self.warnings.confirm(&found) {
+                    return Err(Failure::refused(
+                        "this change was not confirmed, so it was not made",
+                    ));
+                }
 
-                is_confirmed = true;
+                asks = false;
                 deadline = tokio::time::Instant::now() + self.timeout;
                 continue;
             }
@@ -380,14 +384,14 @@ impl Client {
         self.failure(Intent::Read, status, false)
     }
 
-    /// An attempt's request. The node refuses a destructive write unless it `is_confirmed`.
-    fn request_until(&self, deadline: tokio::time::Instant, is_confirmed: bool) -> Request<()> {
+    /// An attempt's request. With `asks`, the node holds a destructive write back until it is confirmed.
+    fn request_until(&self, deadline: tokio::time::Instant, asks: bool) -> Request<()> {
         let left = deadline.saturating_duration_since(tokio::time::Instant::now());
         let mut request = self.request(());
         request.set_timeout(left.max(Duration::from_millis(1)));
-        if is_confirmed {
-            let yes = MetadataValue::from_static(CONFIRM_YES);
-            request.metadata_mut().insert(CONFIRM, yes);
+        if asks {
+            let which = MetadataValue::from_static(CONFIRM_DESTRUCTIVE);
+            request.metadata_mut().insert(CONFIRM, which);
         }
         request
     }
@@ -607,13 +611,11 @@ mod tests {
         Settings {
             server: server.to_owned(),
             environment: "production".to_owned(),
-            is_environment_named: false,
             principal: "human:test".to_owned(),
             token: None,
             tls: None,
             output: Output::Table,
             request_timeout: Duration::from_secs(2),
-            is_confirmed: false,
         }
     }
 

@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::metadata::MetadataMap;
 
-use crate::failure::Failure;
 use crate::session::progress;
 use crate::surroundings::is_terminal;
 
@@ -37,8 +36,8 @@ impl Warnings {
         self.printed.lock().extend(warnings(consequences));
     }
 
-    /// Prints why a node has held a write back, and fails unless a person wants it all the same.
-    pub(crate) fn confirm(&self, consequences: &Consequences) -> Result<(), Failure> {
+    /// Prints why a node has held a write back, and returns whether the person wants it all the same.
+    pub(crate) fn confirm(&self, consequences: &Consequences) -> bool {
         self.print_all(consequences);
 
         let findings = consequences.findings.iter();
@@ -46,11 +45,11 @@ impl Warnings {
             .map(|finding| (finding.code, finding.subject.clone()))
             .collect();
         let was_accepted = !asked.is_empty() && asked.is_subset(&self.accepted.lock());
-        if !was_accepted {
-            ask("Go ahead?")?;
+        let is_accepted = was_accepted || agrees("Go ahead?");
+        if is_accepted {
+            self.accepted.lock().extend(asked);
         }
-        self.accepted.lock().extend(asked);
-        Ok(())
+        is_accepted
     }
 
     /// Takes the printed ones out of a page's warnings, if both streams go to one screen.
@@ -76,19 +75,6 @@ pub(crate) fn of(metadata: &MetadataMap) -> Option<Consequences> {
 #[must_use]
 pub fn has_person() -> bool {
     is_terminal(&std::io::stdin()) && is_terminal(&std::io::stderr())
-}
-
-/// Fails unless a person is there and agrees.
-pub(crate) fn ask(question: &str) -> Result<(), Failure> {
-    let refused = Failure::refused("this change was not confirmed, so it was not made");
-    if !has_person() {
-        return Err(refused.note("if you mean it, add --yes"));
-    }
-    if agrees(question) {
-        Ok(())
-    } else {
-        Err(refused)
-    }
 }
 
 /// Asks a question on the terminal. Anything but a yes is a no.

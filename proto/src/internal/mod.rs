@@ -11,7 +11,6 @@ pub mod operation;
 pub mod person;
 pub mod roles;
 pub mod rules_versions;
-pub mod series;
 pub mod stages;
 pub mod targeting;
 pub mod token;

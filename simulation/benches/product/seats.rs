@@ -66,7 +66,6 @@ pub async fn found(place: &Path, nodes: usize) -> Result<Vec<Seat>, Failure> {
             node.to_string(),
             "--peer-listen".to_owned(),
             peer.clone(),
-            "--set=initial_history=off".to_owned(),
         ];
 
         if node > 1 {

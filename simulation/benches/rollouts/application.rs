@@ -74,9 +74,7 @@ impl Application {
         let operator = story.operator().working_in(&self.environment);
         let guardrails = match self.case.signal {
             Signal::Spans if self.shoppers.is_some() => {
-                operator.run(&format!(
-                    "metric set {REVENUE} --kind mean --direction higher"
-                ));
+                operator.run(&format!("metric set {REVENUE} --kind mean"));
                 vec![REVENUE.to_owned()]
             }
             Signal::Spans => Vec::new(),
@@ -151,7 +149,7 @@ impl Application {
             story
                 .operator()
                 .working_in(&self.environment)
-                .run(&format!("rollout advance {FLAG} --yes"));
+                .run(&format!("rollout advance {FLAG}"));
         }
     }
 

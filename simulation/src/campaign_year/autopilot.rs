@@ -137,7 +137,6 @@ impl Autopilot {
                 metric: "error".to_owned(),
                 ..Default::default()
             }],
-            no_approval: true,
             ..Default::default()
         };
 

@@ -17,12 +17,11 @@ use featureops_proto::v1::{
 use prost::Message as _;
 
 use crate::ALL_TRAFFIC;
-use crate::actions::record::{ENGINE, MAX_FINDINGS, POLICY, VERSION, last_rollout, render};
+use crate::actions::record::{ENGINE, MAX_FINDINGS, POLICY, VERSION, render};
 use crate::actions::{course, harms, record};
 use crate::checks::harm::{Harm, Verdict};
 use crate::checks::judge::judge;
 use crate::checks::shift;
-use crate::checks::sources::OUTSIDE_ROLLOUT;
 use crate::data::periods::{GRACE_PERIODS, HORIZON, LASTING_DOUBT_PERIODS};
 use crate::data::readings::{reading, with_all_traffic};
 use crate::report::{reasons, rollout_notice};
@@ -99,16 +98,6 @@ fn judge_all_traffic(inputs: &GuardInputs) -> Verdict {
 impl Assessment {
     fn harms(&self) -> impl Iterator<Item = &Harm> {
         self.verdicts.iter().flat_map(|(_, verdict)| &verdict.harms)
-    }
-
-    /// Whether harm calls for a rollback only among the users of the flag's other rules, whom an undo would not help.
-    #[must_use]
-    pub fn spares_rollout(&self) -> bool {
-        let mut rollbacks = self
-            .harms()
-            .filter(|harm| harm.action == GuardAction::Rollback)
-            .peekable();
-        rollbacks.peek().is_some() && rollbacks.all(|harm| harm.caveat == OUTSIDE_ROLLOUT)
     }
 
     /// Whether a metric is getting worse fast enough that it may soon cross its limit.
@@ -325,9 +314,11 @@ fn of_harm(verdict: &Verdict, lead: &Harm, action: GuardAction) -> GuardDecision
     }
 }
 
-/// The share to which a rollback returns the rollout. `None` if a rollback turns on the kill switch.
-fn undo_share(inputs: &GuardInputs) -> Option<u32> {
-    last_rollout(inputs)?.undo_basis_points
+fn rollback_restores_share(inputs: &GuardInputs) -> bool {
+    inputs
+        .stage
+        .as_ref()
+        .is_some_and(|stage| stage.undo_basis_points.is_some())
 }
 
 /// Chooses the strongest reduction of traffic that the findings call for. It prefers one that needs no approval.
@@ -365,8 +356,8 @@ fn reduce(inputs: &GuardInputs, assessment: &Assessment) -> Option<GuardDecision
     let is_own =
         |stage: &GuardStage| [ALL_TRAFFIC, &stage.variant].contains(&harm.reading.variant.as_str());
     let undo = action == GuardAction::Rollback
-        && undo_share(inputs).is_some()
-        && last_rollout(inputs).is_some_and(is_own);
+        && rollback_restores_share(inputs)
+        && inputs.stage.as_ref().is_some_and(is_own);
     Some(GuardDecision {
         undo,
         ..of_harm(verdict, harm, action)
@@ -507,7 +498,7 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
 
         Some((
             GuardDecision {
-                undo: undo_share(inputs).is_some(),
+                undo: rollback_restores_share(inputs),
                 ..guard
             },
             reason,
@@ -588,7 +579,11 @@ fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
         } else {
             grown
         },
-        weights_after: match undo_share(&inputs) {
+        weights_after: match inputs
+            .stage
+            .as_ref()
+            .and_then(|stage| stage.undo_basis_points)
+        {
             Some(share) if guard.undo => record::at_share(&inputs, share),
             _ if is_rollback => after.collect(),
             _ => before,
@@ -684,7 +679,6 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
         rejected: inputs.rejected.clone(),
         gate: inputs.gate.iter().take(MAX_FINDINGS).cloned().collect(),
         stage: inputs.stage.clone(),
-        completed_stage: inputs.completed_stage.clone(),
         totals_checks: inputs
             .totals_checks
             .iter()

@@ -11,4 +11,4 @@ pub(crate) mod oversight;
 pub mod teams;
 pub(crate) mod tokens;
 pub mod uses;
-pub(crate) mod widening;
+mod widening;

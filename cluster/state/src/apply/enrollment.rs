@@ -56,7 +56,7 @@ impl State {
         Ok(self.experiment_done(number, effects))
     }
 
-    pub(super) fn stop_enrolling(
+    fn stop_enrolling(
         &mut self,
         ctx: &Context,
         number: u32,

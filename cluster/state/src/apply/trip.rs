@@ -261,10 +261,7 @@ impl State {
                 0
             };
 
-            // Turning the flag off has ended the phase already.
-            if let Some(generation) = experiment.generations.last_mut()
-                && generation.closed_ms == 0
-            {
+            if let Some(generation) = experiment.generations.last_mut() {
                 generation.closed_ms = ctx.now_ms;
                 generation.closed_position = position;
             }

@@ -375,8 +375,7 @@ impl Writers {
                     continue;
                 };
 
-                let Some(value) = *value else { continue };
-                let Ok(counted) = entry.fixed_point(value) else {
+                let Ok(counted) = entry.fixed_point(*value) else {
                     continue;
                 };
                 let label = |name: &String| {
@@ -401,7 +400,7 @@ impl Writers {
                     time_ms,
                     start_ms: time_ms - time_ms % period_ms,
                     value: if entry.kind == Kind::Mean {
-                        value
+                        value.unwrap_or(1.0)
                     } else {
                         counted as f64
                     },

@@ -371,11 +371,7 @@ impl Obstacles {
         experiment: &Experiment,
         enrolled: u64,
     ) -> bool {
-        // Everyone enrolls anew in each phase.
-        let phase = core
-            .replica
-            .read(|state| state.phase_spans(experiment.number).pop());
-        let Some(start_ms) = phase.map(|span| span.generation.opened_ms) else {
+        let Some(start_ms) = experiment.start_time.as_ref().map(unix_ms) else {
             return false;
         };
         if enrolled == 0 {

@@ -108,7 +108,12 @@ fn summed(state: &State, environment: &str, name: &str) -> Metric {
         kind: Kind::Mean.into(),
         event,
         filter,
-        value_property: property,
+        // Naming it keeps an event without a value from counting as 1.
+        value_property: if property.is_empty() {
+            "value".to_owned()
+        } else {
+            property
+        },
         ..Metric::default()
     }
 }

@@ -47,11 +47,17 @@ pub async fn export(session: &Session, folder: &Path, added: &[String]) -> Resul
     }
     check_environments(session, &environments).await?;
 
-    let mut comparisons = Vec::new();
+    let mut sessions = Vec::new();
     for environment in in_order(&environments) {
         let mut there = session.clone();
         there.settings.environment.clone_from(environment);
-        comparisons.push(compare(&there, &source, is_new).await?);
+        sessions.push(there);
+    }
+
+    let settled = super::settled_stamps(&sessions).await?;
+    let mut comparisons = Vec::new();
+    for (there, stamp) in sessions.iter().zip(settled) {
+        comparisons.push(compare(there, &source, stamp, is_new).await?);
     }
 
     let mut roots: Vec<Fields> = source.files.iter().map(|file| file.root.clone()).collect();
@@ -113,7 +119,17 @@ fn open(folder: &Path) -> Result<(Source, bool), Failure> {
         ));
     }
 
-    Ok((Source::open(folder)?, false))
+    let source = Source::open(folder)?;
+    if !source.keeps_drift {
+        let message = format!(
+            "{} does not say 'drift: keep', so the cluster has no record of what was applied",
+            folder.display()
+        );
+        return Err(
+            Failure::usage(message).note("add that line at the top of a file, and apply it once")
+        );
+    }
+    Ok((source, false))
 }
 
 async fn check_environments(
@@ -156,9 +172,14 @@ fn entries(definitions: &Definitions) -> Result<Entries, Failure> {
     Ok(all)
 }
 
-async fn compare(session: &Session, source: &Source, is_new: bool) -> Result<Comparison, Failure> {
+async fn compare(
+    session: &Session,
+    source: &Source,
+    stamp: Option<String>,
+    is_new: bool,
+) -> Result<Comparison, Failure> {
     let environment = &session.settings.environment;
-    let (live, stamp) = Box::pin(super::fetch_stamped(session)).await?;
+    let live = super::fetch(session).await?;
     let request = v1::GetAppliedFileRequest {
         parent: session.parent(),
         id: source.name.clone(),
@@ -172,20 +193,15 @@ async fn compare(session: &Session, source: &Source, is_new: bool) -> Result<Com
         stamp,
     };
 
-    let timed = super::timed_flags(session).await?;
     let is_known = source.environments.contains(environment) || !applied.entries.is_empty();
     if is_known && !is_new {
         comparison
-            .keep_unapplied_edits(session, source, &live, &timed, applied)
+            .keep_unapplied_edits(session, source, &live, applied)
             .await?;
     }
     comparison.warn(&live);
-    let is_copied = |key: &&String| {
-        let place = ("flags", (*key).clone());
-        let wanted = comparison.wanted.get(&place);
-        wanted.is_some() && wanted != comparison.said.get(&place)
-    };
-    super::confirm_lost_ends(session, timed.iter().filter(is_copied))?;
+    let is_exported = |key: &str| comparison.wanted.contains_key(&("flags", key.to_owned()));
+    super::warn_of_timed_changes(session, is_exported).await?;
     Ok(comparison)
 }
 
@@ -196,24 +212,16 @@ impl Comparison {
         session: &Session,
         source: &Source,
         live: &Definitions,
-        timed: &BTreeSet<String>,
         mut applied: v1::AppliedFile,
     ) -> Result<(), Failure> {
         let live_entries = std::mem::take(&mut self.wanted);
         let choice = Choice {
             keep: true,
-            ..Choice::default()
+            overwrite: None,
         };
         let mut merged = source.read_for(&self.environment)?;
-        let exported =
-            super::copies::count_as_applied(session, source, &merged, live, &mut applied).await?;
-        let mut drift = Drift::new(
-            source,
-            &session.settings.environment,
-            choice,
-            applied,
-            exported,
-        );
+        super::copies::count_as_applied(session, source, &merged, live, &mut applied).await?;
+        let mut drift = Drift::new(source, &session.settings.environment, choice, applied);
         drift.note_deletions(&merged, live);
 
         // What the files once had was taken out on purpose, and what named files never had may belong to others.
@@ -232,10 +240,13 @@ impl Comparison {
         self.wanted = entries(&merged)?;
 
         merged.flags.clear();
-        let plan = Plan::new(session, merged, live, false, drift).await?;
-        let drifted = plan.drift.drifted;
+        let plan = Plan::new(session, merged, live, false, Some(drift)).await?;
+        let (drifted, segments) = plan
+            .drift
+            .map(|drift| (drift.drifted, drift.merged_segments))
+            .unwrap_or_default();
         let merged_segments = entries(&Definitions {
-            segments: plan.drift.merged_segments,
+            segments,
             ..Definitions::default()
         })?;
         let is_segment = |((section, _), _): &(Place, Fields)| *section == "segments";
@@ -264,10 +275,11 @@ impl Comparison {
             }
         }
 
-        // A rollout, an experiment or the end of a timed change still changes its flag, so a copy would soon conflict with it.
-        let in_motion = live.flags.iter().filter(|(key, flag)| {
-            flag.rollout_basis_points.is_some() || flag.allocation.is_some() || timed.contains(*key)
-        });
+        // A rollout or an experiment still changes its flag, so a copy would soon conflict with it.
+        let in_motion = live
+            .flags
+            .iter()
+            .filter(|(_, flag)| flag.rollout_basis_points.is_some() || flag.allocation.is_some());
         for (key, _) in in_motion {
             let place = ("flags", key.clone());
             if let Some(said) = self.said.get(&place) {

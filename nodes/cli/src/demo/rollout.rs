@@ -100,11 +100,11 @@ async fn deploy_fault(tour: &mut Tour, payments: &mut Service) -> Result<Option<
             .read_until(
                 flag_request(FLAG),
                 Duration::from_secs(EXPORT_SECONDS),
-                |flag| flag.rollout_undone,
+                |flag| flag.trip.is_some(),
             )
             .await?;
 
-        if flag.rollout_undone {
+        if flag.trip.is_some() {
             return Ok(Some(second));
         }
 

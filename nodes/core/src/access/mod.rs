@@ -4,7 +4,8 @@
 //!   path ──> rules: required roles, and whether anonymous calls are allowed      not in the table: not found
 //!   authorization: Bearer fo_..  ──> keys (published by the state machine) ──> Grant: name, roles, scope
 //!   no token in the cluster, listeners on loopback ──> open: callers name themselves
-//!   no token sent ──> evaluation in the environments that a setting has opened; otherwise UNAUTHENTICATED
+//!   no token sent ──> evaluation where anonymous access is allowed; otherwise UNAUTHENTICATED
+//!                     (a request through a proxy does not get the rights of local programs)
 //!                                      │
 //!              scope: the names in the request are checked against a scoped token
 //! ```
@@ -39,7 +40,7 @@ use grant::Grant;
 use parking_lot::Mutex;
 use rates::{Bucket, Peers, Rate};
 use rules::{Kind, Rule, Strangers};
-use tonic::Status;
+use tonic::{Code, Status};
 
 use crate::limits::Limits;
 use crate::refusal;
@@ -50,12 +51,12 @@ const CREATE_TOKEN: &str = "/featureops.v1.TokenService/CreateToken";
 /// How often a stream's token is rechecked.
 const STANDING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Environments that callers without a token may evaluate in, once a token exists.
+/// Environments that callers without a token may evaluate in.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Anonymous {
-    /// None of them.
+    /// All of them for direct callers of a node that listens on loopback only. None elsewhere, or through a proxy.
     #[default]
-    Nowhere,
+    OnLoopback,
     /// All of them.
     Everywhere,
     /// Only these, which may be none.
@@ -99,6 +100,8 @@ pub struct Access {
     loopback: bool,
     /// What anonymous callers may evaluate; `None` for everything.
     strangers: Option<Arc<Grant>>,
+    /// Anonymous callers may evaluate only because the node is on loopback, and not because someone chose it.
+    is_anonymous_by_default: bool,
     /// Local programs need a token for `/metrics` too.
     metrics_need_token: bool,
     passwords: console::PasswordSettings,
@@ -118,8 +121,9 @@ impl Access {
     #[must_use]
     pub fn new(anonymous: &Anonymous, loopback: bool, limits: &Limits) -> Self {
         let strangers = match anonymous {
+            Anonymous::OnLoopback if loopback => None,
             Anonymous::Everywhere => None,
-            Anonymous::Nowhere => Some(Vec::new()),
+            Anonymous::OnLoopback => Some(Vec::new()),
             Anonymous::In(environments) => Some(environments.clone()),
         };
 
@@ -128,7 +132,8 @@ impl Access {
             revision: AtomicU64::new(0),
             loopback,
             strangers: strangers.map(|environments| Arc::new(Grant::stranger(environments))),
-            metrics_need_token: true,
+            is_anonymous_by_default: loopback && *anonymous == Anonymous::OnLoopback,
+            metrics_need_token: false,
             passwords: console::PasswordSettings::default(),
             writes: Rate::per_second(limits.writes_per_second),
             events: Rate::per_second(limits.fact_requests_per_second),
@@ -155,8 +160,11 @@ impl Access {
     #[must_use]
     pub fn rule_for(&self, path: &str, is_proxied: bool) -> Option<Rule> {
         let rule = *rules::of(path)?;
-        let needs_token =
-            rule.strangers == Strangers::Loopback && (is_proxied || self.metrics_need_token);
+        let needs_token = match rule.strangers {
+            Strangers::Evaluate => is_proxied && self.is_anonymous_by_default,
+            Strangers::Loopback => is_proxied || self.metrics_need_token,
+            Strangers::Never | Strangers::Always => false,
+        };
         Some(if needs_token {
             Rule {
                 strangers: Strangers::Never,
@@ -179,10 +187,30 @@ impl Access {
         now: Now,
     ) -> Result<Admitted, Status> {
         let rule = self.rule_for(uri.path(), true);
-        match self.admit(rule.as_ref(), uri, headers, peer, now) {
+        let result = self.admit(rule.as_ref(), uri, headers, peer, now);
+        let admits_direct_caller = || {
+            let direct_rule = self.rule_for(uri.path(), false);
+            self.admit(direct_rule.as_ref(), uri, headers, None, now)
+                .is_ok()
+        };
+
+        match result {
             Ok(Admitted::Open) if uri.path() == CREATE_TOKEN => Err(proxy::first_token_refused()),
+            Err(status) if status.code() == Code::Unauthenticated && admits_direct_caller() => {
+                Err(proxy::token_needed())
+            }
             result => result,
         }
+    }
+
+    /// Says who can read the rules without a token and how to stop that, unless someone has chosen who can.
+    #[must_use]
+    pub fn default_access_notice(&self) -> Option<&'static str> {
+        self.is_anonymous_by_default.then_some(
+            "programs on the node's machine can still evaluate flags and read all rules without a token, and so \
+             can anyone behind a proxy that adds no X-Forwarded-For header; to stop that, restart the node with \
+             --anonymous-evaluation none",
+        )
     }
 
     /// Loads the current tokens, keeping the last use and rate limiters of those that remain.

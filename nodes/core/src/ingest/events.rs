@@ -298,9 +298,10 @@ impl<'a> Builder<'a> {
         for metric in readers {
             let value = match metric
                 .reader
-                .read(event.value, &|name| nested(properties, name))
-            {
-                Reading::Value(value) => fixed_point(&metric.entry, value),
+                .read(self.envelope.source, event.value, &|name| {
+                    nested(properties, name)
+                }) {
+                Reading::Value(value) => fixed_point(&metric.entry, Some(value)),
                 Reading::MissingValue => Err(Verdict::MissingValue),
                 _ => continue,
             };

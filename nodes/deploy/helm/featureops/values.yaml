@@ -29,8 +29,7 @@ joinToken:
 #   oidc: {roles: ["*@example.com=view", "group:sre=admin"]}
 settings: {}
 
-# A ReadWriteMany claim for the event history, mounted at /history. For S3, give a new cluster the setting
-# initial_history: s3://bucket/prefix instead.
+# A ReadWriteMany claim for the event history, mounted at /history. Not needed with S3.
 history:
   existingClaim: ""
 
@@ -89,7 +88,7 @@ backup:
 restore:
   file: ""
   # Starts the restored cluster with a freeze, so that overdue schedules and rollouts wait for you.
-  hold: true
+  hold: false
 
 # Relays serve one environment's flags and queue its events, also while no node answers.
 relay:

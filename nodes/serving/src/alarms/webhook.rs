@@ -40,7 +40,6 @@ struct Alarm {
 struct Raised {
     decision: String,
     tripped: bool,
-    undone: bool,
 }
 
 /// The alarm in a body.
@@ -170,7 +169,6 @@ impl Sender<'_> {
         Ok(Raised {
             decision: raised.decision,
             tripped: raised.tripped,
-            undone: raised.undone,
         })
     }
 
@@ -190,8 +188,8 @@ impl Sender<'_> {
             };
 
             results.push(match raised {
-                Ok(Raised { tripped, undone, decision }) => {
-                    serde_json::json!({"name": name, "tripped": tripped, "undone": undone, "decision": decision})
+                Ok(Raised { tripped, decision }) => {
+                    serde_json::json!({"name": name, "tripped": tripped, "decision": decision})
                 }
                 Err(status) if code(&status) == ErrorCode::Tripped.as_str() => {
                     serde_json::json!({"name": name, "tripped": true})

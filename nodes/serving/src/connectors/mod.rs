@@ -2,12 +2,10 @@
 
 mod checkpoint;
 mod export_erasure;
-mod export_parts;
 mod export_volume;
 pub mod features;
 mod kafka_in;
 mod kafka_out;
-pub mod reset;
 mod rows;
 mod translate;
 mod warehouse;

@@ -80,8 +80,7 @@ pub(super) async fn run(host: Arc<Host>) {
                 now_ms / EXPIRY_INTERVAL_MS,
             );
 
-            // Without any file, an erasure needs no place.
-            let waiting = if leads && (has_place || state.history_newest_part().is_none()) {
+            let waiting = if leads && has_place {
                 erasure::due(state).count()
             } else {
                 0

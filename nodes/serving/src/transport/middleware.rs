@@ -247,7 +247,8 @@ impl Front {
                         *refusal
                     }
                     Ok(grant) => {
-                        lasts = streams.then(|| lasting::of(&host, &mut request, grant));
+                        lasts = streams
+                            .then(|| lasting::of(&host, &mut request, grant, self.is_proxied));
 
                         let answered =
                             self.answer_within(allowed, streams, json.as_ref(), request, &account);

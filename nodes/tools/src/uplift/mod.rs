@@ -13,7 +13,6 @@ use featureops_terminal::render;
 use featureops_terminal::session::progress;
 use featureops_terminal::settings::Output;
 use featureops_terminal::table_args::{TableArgs, in_file};
-use featureops_text::internal::sheet;
 use featureops_text::rule::describe_rule;
 use featureops_uplift::{Fit, Score};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -83,13 +82,9 @@ fn write_scores(
     scores: &[Score],
     ids: Option<&(String, Vec<String>)>,
 ) -> csv::Result<()> {
-    // `sheet::id` quotes the only cells that can need it.
-    let mut writer = csv::WriterBuilder::new()
-        .quote_style(csv::QuoteStyle::Never)
-        .from_path(path)?;
+    let mut writer = csv::Writer::from_path(path)?;
     let header = ["uplift", "propensity", "look_alike", "targeted"];
-    let id_name = ids.map(|(name, _)| sheet::id(name));
-    writer.write_record(header.into_iter().chain(id_name.as_deref()))?;
+    writer.write_record(header.into_iter().chain(ids.map(|(name, _)| name.as_str())))?;
 
     for (position, score) in scores.iter().enumerate() {
         let cells = (
@@ -99,7 +94,7 @@ fn write_scores(
             u8::from(score.targeted),
         );
         match ids.and_then(|(_, ids)| ids.get(position)) {
-            Some(id) => writer.serialize((cells, sheet::id(id)))?,
+            Some(id) => writer.serialize((cells, id))?,
             None => writer.serialize(cells)?,
         }
     }

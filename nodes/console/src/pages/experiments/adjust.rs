@@ -1,6 +1,5 @@
 //! Closes a started experiment's enrollment, adds a metric to its result, or leaves segments out of it.
 
-use crate::pages::changes::submit as change;
 use crate::pages::metrics;
 use crate::pages::prelude::*;
 
@@ -121,9 +120,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             etag: cx.form.text("etag"),
             ..Default::default()
         };
-        let operation = Operation::UpdateExperiment(request);
-        let reason = "Change the users whom the result counts";
-        return change::direct_or_request(cx, operation, reason, "Excluded segments changed").await;
+        return cx.save(request, "Excluded segments changed").await;
     }
 
     let add = vec![cx.form.key("metric")?];

@@ -58,8 +58,8 @@ spec:
             - {{ printf "/backups/%s" . | quote }}
             - --data=/var/lib/featureops/data
             - --passphrase-file=/secret/passphrase
-            {{- if eq (toString $.Values.restore.hold) "false" }}
-            - --hold=false
+            {{- if $.Values.restore.hold }}
+            - --hold
             {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/featureops}

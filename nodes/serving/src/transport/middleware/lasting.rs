@@ -16,9 +16,10 @@ pub(super) fn of<B>(
     host: &Arc<Host>,
     request: &mut Request<B>,
     grant: Option<Arc<Grant>>,
+    is_proxied: bool,
 ) -> Lasting {
     let lapsed: Lasting = match grant {
-        None => open(host, request.uri().path()),
+        None => open(host, request.uri().path(), is_proxied),
         Some(grant) if grant.principal().is_some() => standing(host, grant),
         Some(_) => Box::pin(pending()),
     };
@@ -46,11 +47,11 @@ fn standing(host: &Arc<Host>, grant: Arc<Grant>) -> Lasting {
 
 /// Resolves with an error when anonymous access ends, so that streams opened before the first token was
 /// created need one too.
-fn open(host: &Arc<Host>, path: &str) -> Lasting {
+fn open(host: &Arc<Host>, path: &str, is_proxied: bool) -> Lasting {
     let host = Arc::clone(host);
-    let rule = access::rules::of(path);
+    let rule = host.access.rule_for(path, is_proxied);
     Box::pin(async move {
-        host.access.closed(rule).await;
+        host.access.closed(rule.as_ref()).await;
         access::no_token()
     })
 }

@@ -120,10 +120,7 @@ fn flags_file(story: &Story, key: &str, table: &Table, owner: &str) -> String {
 
 impl<'a> Company<'a> {
     pub fn found(story: &'a Story) -> Self {
-        let admin = story
-            .operator()
-            .invite("admin", "--role admin")
-            .confirming();
+        let admin = story.operator().invite("admin", "--role admin");
         let ci = admin.invite("ci", "--role edit");
         for person in [admin.clone(), admin.working_in("staging")] {
             person.run(r#"segment set staff --clause 'plan = "staff"'"#);

@@ -7,13 +7,15 @@ use super::Caller;
 use crate::stories::assert_says;
 
 const RUN: &str =
-    "experiment run cart --metric purchase --secondary purchase:revenue --guardrail refund:lower";
+    "experiment run cart --metric purchase --secondary purchase:revenue --guardrail refund";
 const RUN_ANOTHER: &str = "experiment run cart --metric signup";
 
 fn play(steps: fn(&Caller<'_>)) {
     Story::play(1, |story| {
         let operator = Caller::of(story);
-        operator.create_without_safe_variant("cart", "off");
+        operator.run(
+            "flag set cart --type boolean --variant on=true --variant off=false --default off",
+        );
         steps(&operator);
     });
 }

@@ -376,11 +376,10 @@ pub static ALL: &[Operation] = &[
         .reach(UnderWay)
         .users(All)
         .keeping_order()
-        // The check of its effect allows either the kill switch or the rollout's rule.
-        .fields(&["flags/cart/trip", "flags/cart/rules/always", "flags/cart/rules/*\"DE\""]),
+        .fields(&["flags/cart/trip"]),
     operation("resume", "resume cart --reason {why}")
         .home("kill-switch")
-        .when(|view| view.cart().trip.is_some() || view.cart().rollout_undone)
+        .when(|view| view.cart().trip.is_some())
         .users(All)
         .keeping_order()
         // A rollout starts again from its first stage.
