@@ -128,6 +128,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".featureops.v1.Condition.options")
         .boxed(".featureops.v1.Split.hashing");
     config.boxed(".featureops.v1.Schedule.intent");
+    config.boxed(".featureops.v1.GuardInputs.completed_stage");
 
     // Shared by the copies of State that snapshots are written from.
     config.bytes([".featureops.log.v1.FlagHistoryRecord.versions"]);

@@ -62,7 +62,8 @@ class Imports(unittest.TestCase):
         self.load("export", HEAD + QUIZ + WHEEL)
         self.assertNotIn("warning", self.load("export", HEAD + QUIZ + WHEEL + CHAT))
 
-        for options, left in [("--dry-run", 3), ("", 1)]:
+        self.assertIn("add --yes", self.node.refused("memory import - --source export", stdin=HEAD + CHAT))
+        for options, left in [("--dry-run", 3), ("--yes", 1)]:
             notes = self.load("export", HEAD + CHAT.replace("1%", "3%"), options)
             self.assertIn("removes 2 experiments (Quiz, Wheel)", notes)
             self.assertIn("changes the results of 1 experiment (Chat)", notes)
@@ -78,7 +79,7 @@ class Imports(unittest.TestCase):
             (["3/4/25", "10/31/25"], "", ["2025-03-04", "2025-10-31"]),
             (["03/04/2025", "20251031"], "--date-order dmy", ["2025-04-03", "2025-10-31"]),
         ]:
-            self.load("dated", sheet(*dates), options)
+            self.load("dated", sheet(*dates), f"{options} --yes")
             self.assertEqual(sorted(entry["endTime"][:10] for entry in self.entries()), expected)
 
         for dates, options, reason in [
@@ -132,7 +133,7 @@ class Imports(unittest.TestCase):
         self.assertIn('copy-1a2b3c = "Join the club"', self.node.run("memory search Button"))
 
     def test_a_price_campaign_that_watches_no_revenue_says_so(self):
-        self.node.run("metric set net-revenue --kind mean")
+        self.node.run("metric set net-revenue --kind mean --direction higher")
         for flag, options, is_warned in [
             ("seat-price", "", True),
             ("desk-price", "--guardrail net-revenue", False),

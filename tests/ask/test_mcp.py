@@ -175,7 +175,7 @@ class Mcp(unittest.IsolatedAsyncioTestCase):
     async def test_an_agent_works_alone_where_a_person_may(self) -> None:
         admin = with_token(self.node, "root", "ADMIN")
         variables = {"FEATUREOPS_TOKEN": with_token(admin, "coder", "AGENT").secret()}
-        admin.read("--environment staging metric set purchase --kind proportion")
+        admin.read("--environment staging metric set purchase --kind proportion --direction higher")
         admin.read("--environment staging flag create base --here")
         arguments = [*self.arguments, "--allow-writes", "--apply-in", "staging"]
         async with Client(StdioServerParameters(command=BINARY, args=arguments, env=variables)) as client:

@@ -59,14 +59,14 @@ class Proposals(unittest.TestCase):
         named = self.node.read(f"{GOAL} --create 2 --proposal {mine['proposal']}", "kim")
         self.assertIn("herons", named["hypothesis"])
 
-    def test_a_restart_refuses_a_named_list_and_warns_of_an_unread_one(self):
+    def test_a_restart_refuses_a_named_list_and_an_unread_one(self):
         option = re.search(r"--proposal\s+\w+", self.node.run(GOAL)).group()
         self.node.stop()
         self.node.start()
 
         self.assertIn("list the proposals again", " ".join(self.node.refused(f"{GOAL} --create 1 {option}").split()))
         self.assertEqual(len(self.prompts), 1)
-        self.assertIn("has just written", self.node.attempt(f"{GOAL} --create 1").stderr)
+        self.assertIn("has just written", self.node.refused(f"{GOAL} --create 1"))
 
     def test_apply_saves_the_listed_texts_and_keeps_an_edit_in_between(self):
         self.node.run("flag set greeting --type string --variant 'all=Made for everyone' --default all --safe all")

@@ -95,7 +95,8 @@ class Scenarios(unittest.TestCase):
         self.node.read("trip wishlist --reason errors")
         before = {key: self.node.read(f"flag get {key}")["rules"] for key in keys}
 
-        # The planned stages are days away, so they are created here with earlier times.
+        # The planned stages are days away, so they are created here with earlier times, although most will fail.
+        self.node.confirms = True
         for stage in stages:
             stage["time"] = (datetime.now(UTC) + timedelta(seconds=3)).isoformat()
             self.assertIn("name", answer_to(self.node, "ScheduleService/CreateSchedule", schedule=stage))

@@ -61,7 +61,9 @@ class Forms(HTMLParser):
 
 
 def start_node(stack):
-    return Node(stack, "--data", "1", "--node", "1", "--peer-listen", free_address()).start()
+    return Node(
+        stack, "--data", "1", "--node", "1", "--peer-listen", free_address(), "--set=initial_history=off"
+    ).start()
 
 
 def add_people(node, **roles):
@@ -87,9 +89,12 @@ def get_flag(node, key, environment="production"):
 def served_variants(node, users):
     """For each flag, the variant of each user. `None` is the default in the caller's code."""
     connection, found = HTTPConnection(node.address), {}
+    headers = {"content-type": "application/json"}
+    if node.tokens:
+        headers["authorization"] = f"Bearer {node.secret('root')}"
     for at, user in enumerate(users):
         body = json.dumps({"context": user}).encode()
-        connection.request("POST", "/ofrep/v1/evaluate/flags", body, {"content-type": "application/json"})
+        connection.request("POST", "/ofrep/v1/evaluate/flags", body, headers)
         for flag in json.load(connection.getresponse())["flags"]:
             found.setdefault(flag["key"], [None] * len(users))[at] = flag.get("variant")
     connection.close()

@@ -95,7 +95,13 @@ class Agreement(NodeTest):
         )
         request = new_change(self.node, {"editFlag": {"name": f"{HERE}/flags/{key}", **edit}}, applyTime=time)
         review = self.node.call("ChangeService/SubmitChange", {**request, "validateOnly": True})["review"]
-        return review, lambda: self.node.call("ChangeService/SubmitChange", request), True
+
+        def submit():
+            path = "/featureops.v1.ChangeService/SubmitChange"
+            status, answer = self.node.post(path, request, {"featureops-confirm": "yes"})
+            self.assertEqual(status, 200, answer)
+
+        return review, submit, True
 
     def by_command(self, rng, key, time):
         audience, at = rng.choice([None, *AUDIENCES]), f"--at {time}" * bool(time)
@@ -109,7 +115,7 @@ class Agreement(NodeTest):
             ]
         )
         review = self.node.read(line.replace("DRY", "--dry-run"))["review"]
-        return review, lambda: self.node.run(line.replace("DRY", "")), line.startswith("flag")
+        return review, lambda: self.node.run(line.replace("DRY", "--yes")), line.startswith("flag")
 
     def by_form(self, rng, key, time):
         path = f"flags/{key}"
@@ -164,4 +170,4 @@ class Agreement(NodeTest):
             self.node.run(f"flag set {key} --update --default off {rules(rng, self.names)}")
             for step in range(STEPS):
                 self.step(rng, key, (self.by_api, self.by_command, self.by_form)[step % 3], step % 4 == 3)
-            self.node.run(f"flag archive {key}")
+            self.node.run(f"flag archive {key} --yes")

@@ -34,13 +34,13 @@ class Catalogue(NodeTest):
     def prepare(self, anna="edit approve operate"):
         node = self.node
         add_people(node, anna=anna, bot="agent")
-        node.run("metric set order --kind count")
+        node.run("metric set order --kind count --direction higher")
         node.run("segment set blocked")
         node.run("segment add blocked --unit user-1 --unit user-2")
         node.run("holdout set quarter --share 40% --everywhere true")
         for key in set(FLAGS) - {"bare", "new"}:
             node.run(f"flag create {key}")
-        node.run("flag set bare --type boolean --variant on=true --variant off=false --default off")
+        node.call("FlagService/SetFlag", flag={"name": f"{HERE}/flags/bare", **BOOLEAN, "defaultVariant": "off"})
         for line in ("share --share 30%", "bare --share 30%", "alarmed", "inverted", f"ending --until {soon(3_600)}"):
             node.run(f"flag on {line}")
         node.run("flag set listed --update --rule 'not in-segment(blocked) -> on'")
@@ -103,7 +103,7 @@ class Catalogue(NodeTest):
             **{f"DecisionService/{verb}Decision": decision for verb in ("Approve", "Reject", "Revert")},
             "EnvironmentService/SetEnvironment": {"environment": {"name": HERE, "fractional": "FRACTIONAL_VERSION_3"}},
             "EnvironmentService/DeleteEnvironment": {"name": rng.choice([HERE, "environments/none"])},
-            "EnvironmentService/ImportFlags": {"parent": HERE, "document": document},
+            "EnvironmentService/ImportFlags": {"parent": HERE, "document": document, "conflicts": "OVERWRITE"},
             "EnvironmentService/PromoteFlags": {"from": "environments/staging", "to": HERE},
             **{f"ExperimentService/{verb}Experiment": {"experiment": design} for verb in ("Create", "Update")},
             **{f"ExperimentService/{verb}Experiment": test for verb in ("Discard", "Start", "Pause")},
@@ -182,6 +182,7 @@ class Approval(Catalogue):
             self.setUp()
             self.prepare()
             self.node.run("change policy --require-approval")
+            self.node.confirms = True
             rng, node, accepted = random.Random(seed), self.node, set()
             self.assertEqual(set(self.requests(rng)), set(writes()), "each method that writes needs a request here")
             before = served_variants(node, USERS)

@@ -87,6 +87,10 @@ class Doors(ConsequenceTest):
         code, screen = self.at_terminal("flag on cart", "y")
         self.assertEqual((code, self.rollout_state(), screen.count("This ends the rollout")), (0, "CANCELLED", 1))
 
+    def test_a_terminal_does_not_ask_what_was_confirmed(self):
+        code, screen = self.at_terminal("flag on cart --yes", "n")
+        self.assertEqual((code, self.rollout_state(), "Go ahead?" in screen), (0, "CANCELLED", False))
+
     def test_a_terminal_never_asks_in_an_emergency_or_about_a_harmless_write(self):
         for line in ("flag set cart --update --owner web", "trip cart --reason Errors", "flag off cart"):
             code, screen = self.at_terminal(line, "n")
@@ -121,7 +125,7 @@ class Doors(ConsequenceTest):
         self.node.run("flag create web-base")
         self.node.run("flag on web-base")
         self.start_experiment()
-        self.node.run("flag set label --update --prerequisite web-base=on")
+        self.node.run("flag set label --update --prerequisite web-base=on --yes")
         add_people(self.node)
         self.node.create_token("web", "--role edit --flags web-")
 

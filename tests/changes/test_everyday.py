@@ -66,7 +66,7 @@ class Everyday(NodeTest):
         # The same rule in flagd's dialect, which in-process clients evaluate.
         exported = json.loads(self.node.run("flag export"))["flags"]["cart"]["targeting"]
         boolean = "--type boolean --variant on=true --variant off=false --default off"
-        self.node.run(f"flag set cart {boolean} --targeting '{json.dumps(exported)}'")
+        self.node.run(f"flag set cart --yes {boolean} --targeting '{json.dumps(exported)}'")
         self.assertEqual(self.having("cart"), having)
 
     def test_a_wider_share_of_a_part_of_an_audience_loses_nobody(self):

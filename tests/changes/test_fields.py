@@ -63,7 +63,9 @@ class Fields(NodeTest):
 
         def promoted(key, edit):
             node.call("FlagService/SetFlag", write(key, edit, staging))
-            node.call("EnvironmentService/PromoteFlags", {"from": staging, "to": HERE, "flags": [key]})
+            node.call(
+                "EnvironmentService/PromoteFlags", {"from": staging, "to": HERE, "flags": [key], "keepLabels": False}
+            )
 
         def reverted(key, edit):
             for fields in (edit, {}):

@@ -89,10 +89,10 @@ class Agreement(FilesTest):
                 [f"flag off {key}"],
                 [f"flag off {key}"],
                 [f"flag on {key} --restore"],
-                [f"flag on {key} --share {rng.randrange(1, 99)}%"],
+                [f"flag on {key} --share {rng.randrange(1, 99)}% --yes"],
                 [f"flag set {key} --update --owner person-{rng.randrange(99)}"],
-                [f"rollout start {key} --by-time"],
-                [f"rollout start {key} --by-time --stages 50%,100%", *[f"rollout advance {key}"] * 2],
+                [f"rollout start {key} --by-time --yes"],
+                [f"rollout start {key} --by-time --stages 50%,100% --yes", *[f"rollout advance {key}"] * 2],
                 [f"experiment run {key} --metric bought", f"experiment stop {key}-test --ship on"],
                 [f"flag archive {key} --yes"] * (rng.random() < 0.3),
             ]
@@ -118,8 +118,10 @@ class Agreement(FilesTest):
             self.assertTrue(has_changed, ("a false conflict", ended.stdout))
             self.seen.add("conflict")
             ended = self.node.attempt(f"{command} --keep", "ci")
-        self.assertEqual(ended.returncode, 0, ended.stderr)
+        self.assertIn(ended.returncode, (0, 4), ended.stderr)
+        self.assertTrue(ended.stdout, ended.stderr)
         report = json.loads(ended.stdout)
+        self.assertEqual(ended.returncode, 4 if report["held"] else 0, ended.stderr)
         self.seen |= {report["state"], *["drift"] * bool(report["drift"])}
         self.assertEqual(len(self.waiting(environment)), report["state"] == "waiting")
         if report["state"] == "waiting" and rng.random() < 0.3:

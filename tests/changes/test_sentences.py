@@ -273,6 +273,8 @@ class Sentences(NodeTest):
         self.assertIn("of all users", self.ask("drafts to 60%")["text"])
 
     def test_an_unrelated_edit_keeps_schedules_and_a_time_limit_has_an_end(self):
+        # These plans replace schedules, and are applied as `ask --yes` does.
+        self.node.confirms = True
         self.create("sale")
         self.say("turn on sale for the next 3 hours", "turn off sale for user 7", "turn off sale for Germany")
         (end,) = self.pending()
@@ -305,6 +307,7 @@ class Sentences(NodeTest):
 
     def test_what_was_scheduled_happens_whatever_is_said_until_then(self):
         everyone, german, pro = set(range(len(USERS))), self.among("country", "DE"), self.among("plan", "pro")
+        self.node.confirms = True
         limited = "turn on F for free users for the next 2 hours"
         cases = {
             "alpha": ([limited, "kill F", "resume F"], pro),

@@ -140,7 +140,11 @@ class Teams(NodeTest):
         flag = {"state": "ENABLED", "variants": {"on": True, "off": False}, "defaultVariant": "on"}
         Path(node.folder, "flagd.json").write_text(json.dumps({"flags": {"checkout": flag}}))
         Path(node.folder, "flags.yaml").write_text("flags: {checkout: {variants: {'on': true}, defaultVariant: 'on'}}")
-        lines = ["flag on checkout", f"apply {node.folder}/flags.yaml", f"flag import {node.folder}/flagd.json"]
+        lines = [
+            "flag on checkout",
+            f"apply {node.folder}/flags.yaml --overwrite",
+            f"flag import {node.folder}/flagd.json --overwrite",
+        ]
         attempts = [(line, "cleo") for line in lines] + [("resume checkout --reason x", "anna"), (lines[0], "guest")]
         for line, who in attempts:
             node.refused(line, who)

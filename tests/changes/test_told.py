@@ -46,7 +46,7 @@ class Told(NodeTest):
     def test_a_ramps_step_and_a_removed_variant_are_told(self):
         node = self.node
         node.run("flag set offer --type string --variant a=a --variant b=b --variant c=c --default a")
-        node.run("experiment run offer --metric buy --autopilot --guardrail crash")
+        node.run("experiment run offer --metric buy --autopilot --guardrail crash:lower")
         node.run(
             "experiment create climb --flag cart --arm off --arm on --primary-metric buy"
             " --policy ramp --step 5%:2s --step 20%:1h"

@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from changes.session import HERE, NodeTest, add_people
-from harness import Node, free_address, spawn, wait_for
+from harness import Client, Node, free_address, spawn, wait_for
 
 ALERTS = Path("nodes/deploy/monitoring/alerts.yml").resolve()
 
@@ -97,9 +97,9 @@ class Upkeep(NodeTest):
         before = stored()
         self.assertTrue(before[1])
         node.refused("flag list", "nightly")
-        for name, options in (("whole", "--with-history"), ("bare", "")):
-            node.run(f"backup create {node.folder}/{name}.fobackup --with-unit-key {options}", "nightly")
-            node.run(f"restore {node.folder}/{name}.fobackup --data {node.folder}/{name} --drill")
+        for name, options in (("whole", ""), ("bare", "--with-history=false")):
+            node.run(f"backup create {node.folder}/{name}.fobackup {options}", "nightly")
+            Client().run(f"restore {node.folder}/{name}.fobackup --data {node.folder}/{name} --drill")
             drill = Node(self.enterContext(ExitStack()), "--data", name, folder=node.folder).start(wait=False)
             drill.tokens = node.tokens
             drill.run("history flush", attempts=120)

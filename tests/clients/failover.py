@@ -63,7 +63,7 @@ def _cluster(binary):
     peers = [f"{HOST}:{port}" for port in free_ports(NODES)]
     sets = [(ENVIRONMENT, ENVIRONMENT, _document(["a"] * FLAGS))]
     for node, peer in enumerate(peers, 1):
-        settings = {"node": str(node), "peer_listen": peer}
+        settings = {"node": str(node), "peer_listen": peer, "initial_history": "off"}
         if node == 1:
             yield Server(binary, sets, "v3", settings)
             continue

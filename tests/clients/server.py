@@ -48,9 +48,11 @@ class Server:
         self._returning = None
         self.token = None
         atexit.register(self.end)
+        if tokens:
+            # flagd's clients cannot show one.
+            self.settings = {"anonymous_evaluation": "*", **self.settings}
         self._start()
         if tokens:
-            # flagd's clients cannot show one: on loopback they need none.
             self.token = self._make_token("root", "admin")
             ofrep_tokens[self.ports["ofrep"]] = self._make_token("app", "evaluate")
         for environment, source, _ in sets if founds else ():
@@ -122,7 +124,7 @@ class Server:
     def _import(self, environment: str) -> None:
         path = self.folder / f"{environment}.json"
         path.write_text(json.dumps(self.documents[environment], ensure_ascii=False), encoding="utf8")
-        self.command("flag", "import", str(path), "--environment", environment, "--prune")
+        self.command("flag", "import", str(path), "--environment", environment, "--prune", "--yes")
 
     def _start(self) -> None:
         order = ("rpc", "management", "in-process", "ofrep")

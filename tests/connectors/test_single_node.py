@@ -1,6 +1,7 @@
 """Each connector against its server, on one node."""
 
 import json
+import shutil
 import signal
 import unittest
 from typing import Any
@@ -22,7 +23,7 @@ from connectors.servers import (
     viewed,
     wait_healthy,
 )
-from harness import Node
+from harness import Client, Node
 
 BOOLEAN = "--type boolean --variant on=true --variant off=false --default off --safe off"
 
@@ -106,6 +107,21 @@ class SingleNode(unittest.TestCase):
             'featureops_connector_failed_total{connector="kafka-in"} 4',
             node.get("/metrics"),
         )
+
+    def test_a_reset_reads_only_the_topic_that_it_names_again(self) -> None:
+        kafka = Kafka(self.sandbox, "views", "orders")
+        settings = {"kafka.topics": "views,orders", "kafka.metrics": "Order Completed=revenue"}
+        node = start_node(self.sandbox, Gateway(self.sandbox, kafka).settings | settings)
+        start_experiment(node)
+        kafka.produce("views", 0, map(viewed, range(10)))
+        kafka.produce("orders", 0, map(ordered, range(10)))
+        eventually(lambda: arm_totals(node), one_order_each(10))
+
+        self.assertIn("--topic", node.refused("connector reset kafka-in"))
+        self.assertIn("no stored offsets", node.refused("connector reset kafka-in --topic viewz"))
+        node.run("connector reset kafka-in --topic views", attempts=5)
+        eventually(lambda: connector_count(node, "kafka-in", "records"), 30)
+        self.assertEqual(arm_totals(node), one_order_each(10))
 
     def test_kafka_links_a_visitor_to_a_user(self) -> None:
         kafka = Kafka(self.sandbox, "events")
@@ -219,6 +235,30 @@ class SingleNode(unittest.TestCase):
         )
         self.assertEqual(export.documented_totals(self.sandbox), one_order_each(4_000))
         self.assertEqual(arm_totals(node), one_order_each(4_000))
+
+    def test_a_restored_cluster_exports_no_row_again(self) -> None:
+        folder = self.sandbox.folder
+        node = start_node(self.sandbox, export.SETTINGS)
+        start_experiment(node)
+        wait_healthy(node, "warehouse")
+        with export.outage(self.sandbox):
+            report(node, range(100))
+            wait_healthy(node, "warehouse", healthy=False)
+            report(node, range(100, 200))
+            node.run(f"backup create {folder}/waiting.fobackup")
+            report(node, range(200, 300))
+        eventually(lambda: connector_count(node, "warehouse", "lagRecords"), 0)
+        self.assertEqual(export.documented_totals(self.sandbox), one_order_each(300))
+
+        node.kill()
+        shutil.rmtree(str(node.settings["data"]))
+        Client().run(f"restore {folder}/waiting.fobackup --data {folder}/restored")
+        node.settings["data"] = folder / "restored"
+        node.start()
+        report(node, range(300, 400))
+        eventually(lambda: connector_count(node, "warehouse", "lagRecords"), 0)
+        for table in ("exposures", "outcomes"):
+            self.assertEqual(export.select(self.sandbox, "count(*), count(distinct user_hash)", table), [(400, 400)])
 
     def test_a_full_buffer_is_reported_as_a_gap(self) -> None:
         node = start_node(self.sandbox, export.SETTINGS | {"warehouse.buffer_bytes": 65_536})

@@ -179,7 +179,7 @@ class Tracking(unittest.TestCase):
         report(
             node,
             evaluations=reads[:480],
-            outcomes=[{"metric": "revenue", "unit": str(user)} for user in buyers],
+            outcomes=[{"metric": "revenue", "unit": str(user), "value": 1} for user in buyers],
         )
         eventually(lambda: bool(status(node)["bandit"].get("rules")))
         # The first 20 were fetched before there was a model.

@@ -19,7 +19,7 @@ const isReady = (url: string) =>
 export async function startCluster(): Promise<Cluster> {
   const nodes = [new Node(), new Node(), new Node()];
   const first = `127.0.0.1:${await freePort()}`;
-  await nodes[0].start(`peer_listen=${first}`);
+  await nodes[0].start(`peer_listen=${first}`, "initial_history=off");
   for (const id of [2, 3]) {
     const node = await nodes[id - 1].start(`node=${id}`, `peer_listen=127.0.0.1:${await freePort()}`, `join=${first}`);
     await until(`node ${id}`, () => isReady(node.url));

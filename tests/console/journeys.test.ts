@@ -61,7 +61,7 @@ async function startProposal(goal: string, card: RegExp): Promise<Record<string,
 }
 
 test("explain anomalies: an incident shows its cause, its chart and the next step, and the flag is resumed", async () => {
-  await tab.follow("Incident 1: wallet-pay serves its safe variant");
+  await tab.follow("Incident 1: the rollout of wallet-pay was undone");
   for (const text of ["Attributed to Wallet payments", /of POST \/payments failed/, "Errors of requests", "Check this deploy"]) await tab.seeAtOnce(text);
   assert.deepEqual(await served("wallet-pay", 20), { false: 20 });
 

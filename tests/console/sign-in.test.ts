@@ -127,7 +127,7 @@ test("a group edits staging and only views production, until an admin changes th
     return (await node.call("FlagService/GetFlag", { name: `environments/${environment}/flags/banner` })).archived;
   };
   assert.deepEqual([await archive("production"), await archive("staging")], [false, true]);
-  node.run("token update sso:developer:example.com --role edit");
+  node.run("token update sso:developer:example.com --role edit --yes");
   assert.equal(await archive("production"), true);
 });
 

@@ -115,7 +115,7 @@ def check_home(text: str) -> None:
     """It has its cards in order, and shows each item once."""
     cards = r"Needs you .* Running .* Gained and prevented .* Plan for .* a month \(.* Recent changes .* By "
     assert re.search(cards, text), text
-    assert text.count("wallet-pay serves its safe variant") == text.count("Incident 1: wallet-pay") == 1, text
+    assert text.count("the rollout of wallet-pay was undone") == text.count("Incident 1: the rollout") == 1, text
     assert text.count("POST /payments failed") == text.count("Order rate is up") == 1, text
 
 

@@ -7,7 +7,7 @@ import unittest
 import grpc
 
 from harness import ROOT, Client, Node, free_port, start_nginx
-from relay.deployment import empty_cluster
+from relay.deployment import empty_cluster, relay_options
 
 RULES = "/flagd.sync.v1.FlagSyncService/FetchAllFlags"
 CREATE_TOKEN = "/featureops.v1.TokenService/CreateToken"
@@ -57,23 +57,21 @@ class AnonymousCallers(unittest.TestCase):
             return channel.unary_unary(RULES)(b"", timeout=60)
 
     def test_a_proxy_does_not_pass_on_the_rights_of_local_programs(self):
-        self.start()
+        self.start("--set", "metrics_need_token=false")
         admin = self.cluster.create_token("root", "--role admin")
         allowed = dict.fromkeys(READS, 200)
         refused = dict.fromkeys(READS, 401)
-        self.assertEqual(self.statuses(self.node), allowed)
+        self.assertEqual(self.statuses(self.node), refused | {"/metrics": 200})
 
         published = self.published_nginx()
         for proxy, prefix in ((self.plain_nginx(), ""), (published, ""), (published, "/flags")):
             self.assertEqual(self.statuses(proxy, prefix=prefix), refused)
             self.assertEqual(self.statuses(proxy, admin, prefix), allowed)
-        self.assertIn("came through a proxy", published.request(RULES, {})[1])
         self.assertEqual(published.request("/readyz", headers=PUBLIC_NAME)[0], 200)
 
         with self.assertRaises(grpc.RpcError) as refusal:
             self.grpc_rules(self.published_nginx("http2"))
         self.assertEqual(refusal.exception.code(), grpc.StatusCode.UNAUTHENTICATED)
-        self.assertIn("proxy", refusal.exception.details())
 
     def test_a_proxy_cannot_create_the_first_token(self):
         self.start()
@@ -100,21 +98,15 @@ class AnonymousCallers(unittest.TestCase):
                 pass
         self.assertEqual(proxy.request(address)[0], 401)
 
-    def test_the_first_token_and_doctor_say_who_can_still_read(self):
+    def test_the_first_token_ends_anonymous_access_to_nodes_and_relays(self):
         self.start()
-        advice = "--anonymous-evaluation none"
-        created = self.cluster.attempt("token create root --role admin -o json")
-        self.assertIn(advice, created.stderr)
-        self.cluster.tokens["root"] = json.loads(created.stdout)["secret"]
-        self.assertNotIn(advice, self.cluster.attempt("token create second --role view").stderr)
-        self.assertIn(advice, self.cluster.run("doctor -o json"))
-
-        self.node.kill()
-        self.node.options += [*advice.split(), "--set", "metrics_need_token=true"]
-        self.cluster.start()
-        self.assertNotIn(advice, self.cluster.run("doctor -o json"))
-        self.assertEqual(self.statuses(self.node), dict.fromkeys(READS, 401))
-        self.assertEqual(self.statuses(self.node, self.cluster.tokens["root"]), dict.fromkeys(READS, 200))
+        self.assertEqual(self.statuses(self.node), dict.fromkeys(READS, 200))
+        admin = self.cluster.create_token("root", "--role admin")
+        options = relay_options(self.cluster, "relay")
+        relay = Node(self.cluster.stack, *options, command="relay", folder=self.cluster.folder).start()
+        for server in (self.node, relay):
+            self.assertEqual(self.statuses(server), dict.fromkeys(READS, 401))
+            self.assertEqual(self.statuses(server, admin), dict.fromkeys(READS, 200))
 
     def test_a_named_environment_stays_open_through_a_proxy(self):
         self.start("--anonymous-evaluation", "production")
@@ -125,4 +117,4 @@ class AnonymousCallers(unittest.TestCase):
             self.assertEqual(self.statuses(proxy, host=PUBLIC_NAME), dict.fromkeys(READS, 200) | {"/metrics": 401})
             self.assertIn(proxy.request("/featureops.v1.EvaluationService/Evaluate", staging)[0], (401, 403))
         self.assertIn(b"tester@example.com", self.grpc_rules(self.published_nginx("http2")))
-        self.assertEqual(self.statuses(self.node, host=PUBLIC_NAME), dict.fromkeys(READS, 403))
+        self.assertEqual(self.statuses(self.node, host=PUBLIC_NAME), dict.fromkeys(READS, 403) | {"/metrics": 401})

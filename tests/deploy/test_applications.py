@@ -145,7 +145,7 @@ class Applications(unittest.TestCase):
     def test_names_are_plain_text_and_one_token_cannot_crowd_out_another(self) -> None:
         self.start()
         cluster = self.cluster
-        site = cluster.create_token("site", "--role browser --in production")
+        site = cluster.create_token("site", "--role browser --client-flags=false --in production")
         self.evaluate(self.node, f"<b>\x1b[2J\n{self.shop}", self.shop)
         for number in range(210):
             self.evaluate(self.node, f"{'é' * 60}{number}", site)

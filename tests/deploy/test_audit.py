@@ -52,7 +52,7 @@ class Tail(unittest.TestCase):
         cluster = self.cluster
         start_cluster(cluster)
         node = cluster.nodes[1]
-        cluster.run(f"backup create {cluster.folder}/last.fobackup --with-unit-key")
+        cluster.run(f"backup create {cluster.folder}/last.fobackup")
         tail = self.tail([node], "--from", "1", "--cursor", "cursor")
         for number in range(5):
             self.create(f"lost-{number}")

@@ -73,20 +73,22 @@ class Doctor(unittest.TestCase):
         wait_for("the renewal", lambda: failing(self.nodes[1]) == {(3, "peer certificate")})
         self.cluster.run("cluster remove 3")
         wait_for("the removal", lambda: not failing(self.nodes[1]) | failing(self.nodes[2]))
-        self.assertIn('featureops_check_failing{check="peer certificate"} 0', self.nodes[1].get("/metrics"))
+        self.assertIn(
+            'featureops_check_failing{check="peer certificate"} 0', self.nodes[1].get("/metrics", self.cluster.secret())
+        )
 
     def test_voters_lag_a_hung_node_and_a_lost_majority(self):
         start_cluster(self.cluster, 3, promote=False)
         share_tokens(self.cluster)
         follower = self.nodes[2]
         self.assertEqual(failing(follower), {(node, "voters") for node in self.nodes})
-        self.assertIn("\nfeatureops_raft_voters 1\n", follower.get("/metrics"))
+        self.assertIn("\nfeatureops_raft_voters 1\n", follower.get("/metrics", self.cluster.secret()))
 
         for node in (2, 3):
             self.cluster.run(f"cluster promote {node}", attempts=20)
         self.cluster.run("cluster transfer-leader 1")
         wait_for("three voters", lambda: not failing(follower))
-        self.assertIn("\nfeatureops_raft_voters 3\n", follower.get("/metrics"))
+        self.assertIn("\nfeatureops_raft_voters 3\n", follower.get("/metrics", self.cluster.secret()))
 
         folded = follower.attempt("doctor").stdout
         self.assertIn("3 of 3 voting nodes answer", folded)

@@ -55,6 +55,7 @@ class Operations(unittest.TestCase):
     def start_prometheus(self):
         job = {
             "job_name": "featureops",
+            "authorization": {"credentials": self.cluster.create_token("prometheus", "--role view")},
             "static_configs": [{"targets": [self.address(node) for node in self.nodes]}],
             # Other programs fill the machine's volume. test_volumes.py checks its alert on series that it controls.
             "metric_relabel_configs": [

@@ -54,7 +54,7 @@ class Passwords(unittest.TestCase):
     def test_a_restore_keeps_passwords_and_ends_sessions_and_links(self):
         node = self.node
         link = self.invite("ben")
-        node.run(f"backup create {node.folder}/backup --with-unit-key", "root")
+        node.run(f"backup create {node.folder}/backup", "root")
         node.stop()
         said = Client().run(f"restore {node.folder}/backup --data {node.folder}/restored")
         self.assertIn("passwords are those of the backup", " ".join(said.split()))

@@ -54,6 +54,10 @@ class Rendered(unittest.TestCase):
         self.assertEqual(pod["serviceAccountName"], kinds["ServiceAccount"]["metadata"]["name"])
         self.assertEqual(node["envFrom"], [{"secretRef": {"name": "featureops-s3"}}])
         self.assertEqual(mounts["/history"]["persistentVolumeClaim"]["claimName"], "featureops-history")
+        (script,) = self.chart("-f", CHART / "example-values.yaml", "--set", "bootstrap=true")[1]["containers"][0][
+            "args"
+        ]
+        self.assertIn("FEATUREOPS_INITIAL_HISTORY:-/history", script)
         self.assertIn("secretKeyRef", variables["CLICKHOUSE_PASSWORD"]["valueFrom"])
         self.assertIn("configMap", mounts["/trust"])
         self.assertEqual(variables["SSL_CERT_DIR"]["value"], "/etc/ssl/certs")
@@ -124,10 +128,11 @@ class Rendered(unittest.TestCase):
         self.assertEqual(set(re.findall(r"\w+", listed[1])), groups)
 
     def test_the_restore_job_fills_the_first_pods_volume_under_its_security_context(self):
-        values = "backup.existingClaim=backups,restore.file=monday.fobackup,restore.hold=true"
+        values = "backup.existingClaim=backups,restore.file=monday.fobackup"
         kinds, pod, _ = self.chart("--set", values)
         job = kinds["Job"]["spec"]["template"]["spec"]
-        self.assertIn("--hold", job["containers"][0]["args"])
+        self.assertNotIn("--hold=false", job["containers"][0]["args"])
+        self.assertIn("--hold=false", output("helm", "template", CHART, "--set", f"{values},restore.hold=false"))
         self.assertEqual(job["securityContext"], pod["securityContext"])
         claim = kinds["PersistentVolumeClaim"]
         self.assertEqual(claim["metadata"]["name"], "data-shop-featureops-0")
@@ -139,9 +144,11 @@ class Rendered(unittest.TestCase):
         (folder / "secret/passphrase").touch(0o640)
         (folder / "secret/passphrase").write_text("a passphrase for this test")
         node = Node(self.enterContext(ExitStack()), folder=folder).start()
-        create = f"backup create {folder}/backups/monday.fobackup --with-history --with-unit-key"
+        node.run("flag create cart")
+        create = f"backup create {folder}/backups/monday.fobackup"
         node.run(f"{create} --passphrase-file {folder}/secret/passphrase")
-        Client().run(shlex.join(re.sub("(^|=)/", rf"\1{folder}/", word) for word in job["containers"][0]["args"]))
+        restore = shlex.join(re.sub("(^|=)/", rf"\1{folder}/", word) for word in job["containers"][0]["args"])
+        self.assertIn("automation is held", Client().run(restore))
         self.assertTrue((folder / "var/lib/featureops/data/unit.key").exists())
 
     def test_a_tag_without_quotes_names_the_same_image_in_every_pod(self):

@@ -1,4 +1,4 @@
-"""A restore names what it brings back, and can hold it until a person has looked."""
+"""A restore names what it brings back, and holds it until a person has looked."""
 
 import time
 import unittest
@@ -31,7 +31,7 @@ class Restore(unittest.TestCase):
         for flag in ("sale", "wanted"):
             node.run(f"change submit --id {flag} --reason Launch --at {stamp(due)} -- flag on {flag}", "admin")
         self.backup = node.folder / "one.fobackup"
-        node.run(f"backup create {self.backup} --with-history --with-unit-key", "admin")
+        node.run(f"backup create {self.backup}", "admin")
         node.run("change cancel sale", "admin")
         self.cancelled = time.time()
         node.kill()
@@ -43,8 +43,8 @@ class Restore(unittest.TestCase):
     def is_on(self, flag: str) -> bool:
         return self.node.run(f"flag explain {flag} --unit u", "admin").startswith("on")
 
-    def test_a_dry_run_lists_what_then_runs(self) -> None:
-        listed = Client().read(f"{self.restore} --dry-run")["bringsBack"]
+    def test_a_dry_run_without_a_hold_lists_what_then_runs(self) -> None:
+        listed = Client().read(f"{self.restore} --hold=false --dry-run")["bringsBack"]
         self.assertFalse((self.node.folder / "restored").exists())
         self.assertEqual(
             flags_of(listed["overdueSchedules"]), {("SCHEDULE", "sale", False), ("SCHEDULE", "wanted", False)}
@@ -53,14 +53,14 @@ class Restore(unittest.TestCase):
         self.assertEqual([(token["name"], token["roles"]) for token in listed["tokens"]], [("tokens/admin", ["ADMIN"])])
         self.assertLess(datetime.fromisoformat(listed["repeatAfter"]).timestamp(), self.cancelled)
 
-        text = Client().run(self.restore)
+        text = Client().run(f"{self.restore} --hold=false")
         self.assertRegex(text, r"(?s)Overdue schedules.*sale .* runs .*Tokens.*admin.*kill switches.*--hold")
         self.node.start()
         wait_for("the launch", lambda: self.is_on("sale"))
 
     def test_a_hold_lasts_until_a_person_releases_it(self) -> None:
         node = self.node
-        listed = Client().read(f"{self.restore} --hold")["bringsBack"]
+        listed = Client().read(self.restore)["bringsBack"]
         self.assertEqual({thing["held"] for thing in listed["overdueSchedules"] + listed["underWay"]}, {True})
         self.assertEqual([hold["environment"] for hold in listed["holds"]], ["production", "staging"])
 
@@ -92,14 +92,14 @@ class Ramps(unittest.TestCase):
         node.run("flag create cart")
         ramp = f'ramp on from 10% at "{stamp(int(time.time()))}" to 100% at "{stamp(int(time.time()) + 7_200)}"'
         node.run(f"flag set cart --update --rule 'always -> {ramp} else off'")
-        node.run(f"backup create {node.folder}/one.fobackup --with-unit-key")
+        node.run(f"backup create {node.folder}/one.fobackup")
         node.kill()
 
         def ramp_start() -> float:
             (rule,) = node.read("flag get cart")["rules"]
             return datetime.fromisoformat(rule["ramp"]["startTime"]).timestamp()
 
-        Client().run(f"restore {node.folder}/one.fobackup --data {node.folder}/restored --hold")
+        Client().run(f"restore {node.folder}/one.fobackup --data {node.folder}/restored")
         node.options = ["--data=restored"]
         node.start()
         self.assertGreater(ramp_start(), time.time() + 300 * 86_400)

@@ -1,13 +1,16 @@
 """Rotating and revoking tokens, and the role that only uploads code references."""
 
 import json
+import os
 import unittest
 from contextlib import contextmanager
 
-from harness import wait_for
+from harness import Client, wait_for
 from relay.deployment import empty_cluster, start_cluster, start_relay
 
 EVALUATION = ("/ofrep/v1/evaluate/flags/banner", {"context": {}})
+REFUSED = 4
+NOT_PERMITTED = 9
 
 
 class Tokens(unittest.TestCase):
@@ -72,6 +75,31 @@ class Tokens(unittest.TestCase):
         self.assertEqual(failures(), [])
         self.assertEqual([own["flag"] for own in self.cluster.read("token revoke ci")["dependents"]], ["banner"])
 
+    def test_a_default_environment_limits_a_new_token_and_changes_no_shared_setting(self):
+        cluster = self.cluster
+        cluster.run("environment set staging")
+        config = cluster.folder / "client.toml"
+        config.write_text('environment = "production"\n')
+        settings = cluster.read("history status")["settings"]
+
+        for name, variable, value, other in (
+            ("by-variable", "FEATUREOPS_ENVIRONMENT", "staging", "production"),
+            ("by-file", "FEATUREOPS_CONFIG", str(config), "staging"),
+        ):
+            with self.subTest(name):
+                client = Client(cluster.address, variables={**os.environ, variable: value})
+                client.tokens = cluster.tokens
+                client.create_token(name, "--role edit")
+                client.run(f"flag create {name} --here", name)
+                cluster.run(f"--environment {other} flag list", name, code=NOT_PERMITTED)
+
+                refusal = client.run("history set --keep coupon", code=REFUSED, with_stderr=True)
+                self.assertIn("covers all environments", refusal)
+                self.assertEqual(cluster.read("history status")["settings"], settings)
+
+        client.run("history set --keep coupon --yes")
+        self.assertNotEqual(cluster.read("history status")["settings"], settings)
+
     def test_one_admin_never_expires_and_the_refusal_says_so(self):
         self.cluster.create_token("quarter", "--role admin --expires +90d")
         for line in ("token revoke root", "token rotate root --expires +1d", "token update root --role view"):
@@ -91,11 +119,11 @@ class Tokens(unittest.TestCase):
         self.assertEqual(self.node.request(*EVALUATION, self.cluster.tokens["scanner"])[0], 403)
         self.assertIn("code", self.cluster.read("stale explain banner"))
 
-    def test_a_script_can_refuse_to_delete_an_environment_in_use(self):
+    def test_a_script_cannot_delete_an_environment_in_use(self):
         for name in ("asia", "old"):
             self.cluster.run(f"environment set {name}")
         self.cluster.create_token("app", "--role evaluate --in asia")
-        self.assertEqual(self.cluster.attempt("environment delete asia --if-unused").returncode, 4)
+        self.assertEqual(self.cluster.attempt("environment delete asia").returncode, 4)
         self.cluster.run("environment delete old --if-unused")
         self.assertIn("asia", self.cluster.run("environment list"))
 

@@ -48,12 +48,13 @@ class DetectionFiles(unittest.TestCase):
                     events = round(self.random.gauss(50 if harmed else 100, 9))
                     rows.append((minute, arm, metric, 1000, events, events))
         self.write("a.csv", REPLAY_HEADER, rows)
-        command = "guardrail replay a.csv --control off --higher <orders>"
+        command = "guardrail replay a.csv --control off --higher <orders> --lower errors"
         result = self.result(command)
         (rollback,) = [decision for decision in result["decisions"] if decision["action"] == "rollback"]
         self.assertEqual((rollback["arm"], rollback["metrics"]), ("bad", ["<orders>"]))
         self.assertIn(rollback["minute"], range(120, 125))
-        self.assertNotIn("rollback", self.call("guardrail replay a.csv --control off"))
+        self.assertNotIn("rollback", self.call("guardrail replay a.csv --control off --lower errors,<orders>"))
+        self.assertIn("--higher <orders>", self.call("guardrail replay a.csv --control off --lower errors", 2))
         self.assertIn("has no variant 'of'", self.call("guardrail replay a.csv --control of", 2))
 
         self.random.shuffle(rows)
@@ -63,7 +64,7 @@ class DetectionFiles(unittest.TestCase):
 
     def test_replay_measures_its_window_in_minutes(self) -> None:
         arms = (("off", 0), ("on", 6))
-        command = "guardrail replay a.csv --control off --min-count 200"
+        command = "guardrail replay a.csv --control off --lower errors --min-count 200"
         for step, is_judged in ((1, True), (10, False)):
             rows = [(step * at, arm, "errors", 20, errors, errors) for at in range(60) for arm, errors in arms]
             self.write("a.csv", REPLAY_HEADER, rows)
@@ -72,7 +73,7 @@ class DetectionFiles(unittest.TestCase):
             self.assertEqual("rollback" in output, is_judged, output)
 
     def test_replay_adds_up_the_rows_of_several_hosts(self) -> None:
-        command = "guardrail replay a.csv --control off"
+        command = "guardrail replay a.csv --control off --lower errors"
         arms = (("off", 3), ("on", 90))
         whole = [(at, arm, "errors", 600, errors + 3, errors + 3) for at in range(20) for arm, errors in arms]
         self.write("a.csv", REPLAY_HEADER, whole)

@@ -150,7 +150,7 @@ def releases(cluster: Cluster, _: ExitStack) -> None:
         ),
         "new-counter": (
             [SPLIT],
-            "panics",
+            "panics:lower",
             lambda: counter("panics", "on", 25) + calls("on", 30) + calls("off", 70),
             "APPLIED",
         ),
@@ -329,7 +329,7 @@ def browsers_in_experiments(cluster: Cluster, _: ExitStack) -> None:
     for key, token, option, expected in (*cases, ("c", admin, "", "APPLIED")):
         headers = {"authorization": f"Bearer {token}"}
         cluster.run(f"metric set crash-{key} --kind proportion --direction lower")
-        cluster.run(f"flag set {key} {BOOLEAN}")
+        cluster.run(f"flag set {key} {BOOLEAN} --client")
         arms = "--arm off --arm on --established on --policy fixed --primary-metric sale"
         cluster.run(f"experiment create {key} --flag {key} {arms} --guardrail crash-{key}:per-user{option}")
         cluster.run(f"experiment start {key}")

@@ -254,7 +254,7 @@ def without_control(cluster: Cluster) -> None:
 
 def telemetry(cluster: Cluster) -> None:
     """Cumulative OTLP metrics, sent to any node, roll back by a ratio, a quantile and a prefix, but not by a shock."""
-    rules = {"ratio": "errors:per=requests", "tail": "db.duration:p99", "prefix": "db.*", "healthy": "db.*"}
+    rules = {"ratio": "errors:per=requests,lower", "tail": "db.duration:p99", "prefix": "db.*", "healthy": "db.*"}
     for flag, rule in rules.items():
         set_split(cluster, flag, 2_500)
         cluster.run(f"guardrail set {flag} --metric {rule}")

@@ -47,6 +47,8 @@ class Client:
     """The time limit of a command. The runner limits the whole test in any case."""
     request_seconds: float = 60
     """How long an HTTP request may wait for the next byte."""
+    confirms = False
+    """Whether its API calls confirm destructive writes. It suits a test that sends random ones."""
 
     def __init__(
         self,
@@ -160,6 +162,8 @@ class Client:
     def open(self, path: str, body: object = None, token: str = "", headers: Headers = None) -> Any:
         """Returns the open response, whatever its status. It posts `body`, as JSON unless it is bytes or absent."""
         sent = {"content-type": "application/json", **(headers or {})}
+        if self.confirms:
+            sent["featureops-confirm"] = "yes"
         if token:
             sent["authorization"] = f"Bearer {token}"
         data = body if body is None or isinstance(body, bytes) else json.dumps(body).encode()
@@ -175,9 +179,9 @@ class Client:
         with self.open(path, body, token, headers) as response:
             return response.status, response.read().decode()
 
-    def get(self, path: str) -> str:
+    def get(self, path: str, token: str = "") -> str:
         """Returns the text of a page that must exist."""
-        status, text = self.request(path)
+        status, text = self.request(path, token=token)
         if status != HTTPStatus.OK:
             raise CallError(f"{path}: HTTP {status}: {text}")
         return text

@@ -67,6 +67,9 @@ class Cluster(Client):
             membership += ["--advertise", advertise]
         if number > 1:
             membership += ["--join", self.peers[1]]
+        else:
+            # A test that needs the event history turns it on, with a place that its nodes share.
+            membership.append("--set=initial_history=off")
         node = Node(
             self.stack,
             *membership,

@@ -21,7 +21,7 @@ AGES = {"complete": [(14, 60)], "incomplete": [(1, 10)], "mixed": [(14, 60), (1,
 METRICS = {
     "bought": "--event order --kind proportion",
     "orders": "--event order --kind count",
-    "revenue": "--event order --value total",
+    "revenue": "--event order --value total --direction higher",
     "capped": f"--event order --value total --cap {CAP}",
     "books": "--event order --value total --where 'category = \"books\"'",
     "basket": "--kind ratio --numerator revenue --denominator orders",

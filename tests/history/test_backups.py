@@ -83,7 +83,7 @@ class Backups(NodeTest):
 
         time.sleep(3)
         self.assertEqual(result_after_load(20), ([10, 20], {}))
-        node.run(f"backup create {self.backup} --with-history --with-unit-key")
+        node.run(f"backup create {self.backup}")
         replace_machine(node, self.backup)
         node.run("experiment analyze price")
         self.assertEqual(result_after_load(30), ([10, 30], {"restored": False}))
@@ -94,7 +94,7 @@ class Backups(NodeTest):
         node.run(f"history set --url {shared}")
         send_events(node, events=[event(ORDER, "v")])
         node.run("history flush")
-        node.run(f"backup create {self.backup} --with-history --with-unit-key --passphrase-file {secret}")
+        node.run(f"backup create {self.backup} --passphrase-file {secret}")
         self.assertNotIn(b"PAR1", self.backup.read_bytes())
         replace_machine(node, self.backup, f"--passphrase-file {secret}", lost=(shared,))
         self.assertEqual(totals(query_experiment(node)), [(1, 1), (1, 2)])
@@ -110,20 +110,20 @@ class Backups(NodeTest):
         )
         missing.unlink()
         damaged.write_bytes(damaged.read_bytes().replace(b"production", b"PRODUCTION", 1))
-        refusal = node.refused(f"backup create {self.backup} --with-history --with-unit-key")
+        refusal = node.refused(f"backup create {self.backup}")
         self.assertRegex(refusal, rf"events/\S+/{missing.name} is missing.*exposures/\S+ is damaged")
         self.assertIn("lacks 2", node.run(f"backup list {node.folder}"))
         self.assertIn("INCOMPLETE", replace_machine(node, self.backup))
         self.assertRegex(error_of(node, "experiment query test"), f"restored from a backup.*{damaged.name}")
 
-    def test_a_plain_backup_says_what_it_omits(self) -> None:
-        self.assertIn("--with-history", self.node.run(f"backup create {self.backup} --with-unit-key"))
+    def test_a_backup_without_the_history_says_so(self) -> None:
+        self.assertIn("files are not included", self.node.run(f"backup create {self.backup} --with-history=false"))
         self.assertNotIn(b"PAR1", self.backup.read_bytes())
         self.assertIn("no history files", replace_machine(self.node, self.backup))
 
     def test_a_changed_backup_restores_nothing(self) -> None:
         node, target = self.node, Path(self.node.folder, "other")
-        node.run(f"backup create {self.backup} --with-history --with-unit-key")
+        node.run(f"backup create {self.backup}")
         self.backup.write_bytes(self.backup.read_bytes().replace(b"PAR1", b"PAR2", 1))
         with self.assertRaisesRegex(RuntimeError, "checksum"):
             node.run(f"restore {self.backup} --data {target}")

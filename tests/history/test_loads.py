@@ -274,7 +274,7 @@ class Loads(LoadTest):
             self.assertIn(cause, self.refused(text))
         self.assertIn(f"did you mean '{ORDER}'", self.refused(good, "- --event 'Order Complete'"))
         self.assertEqual(self.load(good)["loaded"], 1)
-        self.node.run("history set --off")
+        self.node.run("history set --off --yes")
         self.assertIn("history set --on", self.refused(good))
 
     def test_a_query_reads_serial_dates_and_counts_unread_rows(self):

@@ -389,7 +389,7 @@ class Sources(OneNode):
             self.assertIn("history", self.node.run("experiment analyze test"))
 
         self.assertEqual(self.result("test")["source"], "HISTORY")
-        self.node.run("history set --off")
+        self.node.run("history set --off --yes")
         self.convert("test", self.users, (0, 1))
         eventually(assert_from_ledger)
         self.node.run("history set --on")

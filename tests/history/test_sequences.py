@@ -138,11 +138,11 @@ class World:
 
     def backup(self):
         path = f"{self.cluster.folder}/{next(self.names)}.fobackup"
-        self.cluster.run(f"backup create {path} --with-unit-key", attempts=5)
+        self.cluster.run(f"backup create {path} --with-history=false", attempts=5)
         self.saved = (path, copy.deepcopy(self.model))
 
     def restore(self):
-        """Follows the guide: restores, erases again, and deletes the old cluster's folder."""
+        """Follows the guide: restores, erases again, releases the hold, and deletes the old cluster's folder."""
         if not self.saved:
             self.backup()
             self.traffic()
@@ -162,6 +162,7 @@ class World:
         self.is_restored = set(self.model)
         self.cluster.run(f"history set --url '{self.url}'")
         self.forget(sorted(self.erased))
+        self.cluster.run("freeze remove 1")
         self.flush()
         outcome(self.cluster, "history check")
         if self.url:

@@ -99,7 +99,7 @@ class Storage(NodeTest):
 
     def test_a_restore_is_a_named_gap(self) -> None:
         node, data = self.node, Path(self.node.folder, "data")
-        node.run(f"backup create {node.folder}/one.fobackup --with-unit-key")
+        node.run(f"backup create {node.folder}/one.fobackup --with-history=false")
         send_events(node, [exposure("w", "a")], [event(ORDER, "w")])
         node.run("history flush")
         node.kill()
@@ -110,6 +110,7 @@ class Storage(NodeTest):
         result = query_experiment(node)
         self.assertEqual((totals(result), result.get("complete", False)), ([(1, 1), (1, 1)], False))
         self.assertIn("restored from a backup", gaps(result))
+        node.run("freeze remove 1")
         start_experiment(node, "--primary-metric orders", key="later")
         send_events(node, [exposure("u", "a", experiment="later")])
         self.assertTrue(query_experiment(node, key="later")["complete"])
@@ -137,7 +138,7 @@ class Storage(NodeTest):
         self.assertEqual(self.rows("event IS NOT NULL"), 3)
 
     def test_a_pause_is_a_named_gap(self):
-        self.node.run("history set --off")
+        self.node.run("history set --off --yes")
         send_events(self.node, events=[event(ORDER, "u")])
         self.node.run("history set --on")
         result = query_experiment(self.node)
@@ -147,7 +148,7 @@ class Storage(NodeTest):
 
     def test_events_past_retention_are_deleted_and_named(self):
         node = self.node
-        node.run("history set --retention 1d")
+        node.run("history set --retention 1d --yes")
         kill_and_restart(node, prefix=["sh", "-c", FAKETIME, "+3d"])
         wait_for("the deletion", lambda: not history_files(node), seconds=90)
         self.assertIn("retention", error_of(node, "experiment query test"))

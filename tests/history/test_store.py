@@ -128,7 +128,7 @@ class Store(NodeTest):
 
     def test_files_from_after_the_backup_are_set_aside_and_erased(self):
         node, data = self.node, self.folder / "data"
-        node.run(f"backup create {self.folder}/one.fobackup --with-unit-key")
+        node.run(f"backup create {self.folder}/one.fobackup --with-history=false")
         send_events(node, [exposure("w", "a"), exposure("x", "a")], [event(ORDER, "w")])
         node.run("history flush")
         node.kill()

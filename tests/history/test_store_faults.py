@@ -6,7 +6,7 @@ import unittest
 from contextlib import ExitStack
 from pathlib import Path
 
-from harness import Cluster, wait_for
+from harness import Client, Cluster, wait_for
 from history.bucket import Bucket
 from history.calls import NodeTest, event, exposure, query_experiment, send_events, start_experiment, totals
 from history.test_store import ORDER, doctor, parquet
@@ -53,8 +53,8 @@ class Unmounted(NodeTest):
 
     def test_a_restored_cluster_waits_for_the_share_with_the_files_that_its_backup_lacks(self) -> None:
         node = self.node
-        node.run(f"backup create {node.folder}/one.fobackup --with-unit-key")
-        node.run(f"restore {node.folder}/one.fobackup --data {node.folder}/restored")
+        node.run(f"backup create {node.folder}/one.fobackup --with-history=false")
+        Client().run(f"restore {node.folder}/one.fobackup --data {node.folder}/restored")
         node.options = ["--data=restored"]
         self.restart_without_the_share().rename(self.share)
         node.run("history check")
@@ -95,12 +95,12 @@ class S3(unittest.TestCase):
     def test_a_backup_waits_for_only_one_file_of_a_bucket_that_hangs(self) -> None:
         cluster = self.start("key")
         self.bucket.answers.clear()
-        refusal = " ".join(cluster.refused(f"backup create {cluster.folder}/one.fobackup --with-history").split())
+        refusal = " ".join(cluster.refused(f"backup create {cluster.folder}/one.fobackup").split())
         self.assertIn("cannot be read by node 1 (its store does not answer)", refusal)
         self.assertEqual(refusal.count("was not tried"), 3)
 
         self.bucket.answers.set()
-        cluster.run(f"backup create {cluster.folder}/two.fobackup --with-history")
+        cluster.run(f"backup create {cluster.folder}/two.fobackup")
 
     def test_every_node_names_the_leader_whose_keys_are_outdated(self) -> None:
         cluster = self.start("old", "new")

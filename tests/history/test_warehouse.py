@@ -169,9 +169,10 @@ class Corrections(TableTest):
         for line in ("flag create tips", "flag force tips --unit phone --variant on", "segment set early"):
             node.run(line)
         node.run("change submit --id more --reason test --request-approval -- segment add early --unit kim --unit lee")
-        self.assertRegex(node.run("unit erase --key kim --all-environments"), "as an override .*flags/tips")
+        self.assertEqual(node.read("unit erase --key kim")["definitions"], 1)
+        self.assertFalse(node.read("flag get tips").get("forced"))
         self.assertIn("not added: 1 of 2", node.run("--principal human:lead change approve more"))
-        self.assertIn("only production was searched", node.run("unit erase --key nobody"))
+        self.assertIn("only production was searched", node.run("unit erase --key nobody --all-environments=false"))
         self.assertEqual(node.read("segment get early")["unitCount"], "1")
         self.assertEqual(self.replace(rows)["erased"], 2)
 

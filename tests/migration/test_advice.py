@@ -68,12 +68,12 @@ class Advice(MovingTest):
             )
         self.assertIn("-    old()", self.client.run(f"stale remove {self.folder} --flag done"))
 
-    def test_archiving_a_used_flag_warns(self):
+    def test_archiving_a_used_flag_is_refused(self):
         self.client.run("flag create busy --here")
         for number in range(3):
             self.read("busy", targetingKey=f"u{number}")
         ended = self.client.attempt("flag archive busy")
-        self.assertEqual((ended.returncode, "3 evaluations" in ended.stderr), (0, True))
+        self.assertEqual((ended.returncode, "evaluated 3 times" in ended.stderr), (4, True))
 
     def test_the_inbox_offers_the_removal_after_a_rollout(self):
         self.client.run("flag create shipped --here")

@@ -48,12 +48,15 @@ class DayAfter(MovingTest):
         }
         rest = {"items": [rest_item(theme, ["dark", "light"], "design"), rest_item(unknown, [1, 2], "design")]}
         self.client.run(f"flag import {self.file(sdk)} --segment-prefix ld-")
-        output = self.client.run(f"flag import {self.file(rest)} --segment-prefix ld-")
+        output = self.client.run(f"flag import {self.file(rest)} --segment-prefix ld- --strict=false")
         self.assertIn("flags.odd: skipped", output)
         self.assertNotIn("lacks", output)
         for export in (sdk, rest):
             self.assertEqual(
-                self.client.read(f"flag import {self.file(export)} --segment-prefix ld-").get("changed", []), []
+                self.client.read(f"flag import {self.file(export)} --segment-prefix ld- --strict=false").get(
+                    "changed", []
+                ),
+                [],
             )
             self.assertEqual(self.client.read("flag get theme")["owner"], "design")
             self.assertEqual([self.values({"targetingKey": f"user-{n}"})["theme"] for n in (3, 4)], ["dark", "light"])

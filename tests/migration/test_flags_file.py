@@ -16,6 +16,10 @@ from migration.moving import MovingTest
 SCHEMA = Path("docs/reference/flags.schema.json")
 
 
+def without_time(export):
+    return re.sub(r"(?m)^exported: .*$", "", export)
+
+
 class FlagsFile(MovingTest):
     def fill(self, rng, generate):
         self.client.run(f"environment set {self.environment} --fractional {rng.choice([2, 3])}")
@@ -61,7 +65,7 @@ class FlagsFile(MovingTest):
             self.assertEqual(self.client.attempt(f"plan {self.file(with_lists)}").returncode, 4)
             self.assertEqual(self.values({}), {})
             self.client.run(f"apply {self.file(with_lists)}")
-            self.assertEqual(self.client.run("export"), text)
+            self.assertEqual(without_time(self.client.run("export")), without_time(text))
             self.assertEqual([self.values(user) for user in users], answers)
             self.assertEqual(len(self.client.read("change list")["changes"]), 1)
             self.client.run(f"plan {self.file(text)}")
@@ -88,9 +92,11 @@ class FlagsFile(MovingTest):
         self.assertIn("nothing to apply", self.client.run(f"plan {path}"))
         self.client.run("flag on flag-1")
         self.client.run("flag create extra --here")
-        drift = self.client.attempt(f"plan {path}")
+        self.assertEqual(len(self.client.read(f"apply {path} --prune")["drift"]), 1)
+        self.assertEqual([self.values({}).get(key) for key in ("flag-1", "extra")], [True, False])
+        drift = self.client.attempt(f"plan {path} --overwrite")
         self.assertEqual((drift.returncode, "flag-1" in drift.stdout, "such as extra" in drift.stdout), (4, True, True))
-        self.client.run(f"apply {path} --prune")
+        self.client.run(f"apply {path} --prune --overwrite")
         self.assertEqual([self.values({}).get(key) for key in ("flag-1", "extra")], [False, None])
 
     def test_a_trip_and_a_rollout_stay(self):
@@ -101,14 +107,15 @@ class FlagsFile(MovingTest):
         self.client.run("trip tripped --reason test")
         self.client.run("rollout start rolling --by-time --stages 30,100")
         file["flags"]["tripped"]["safeVariant"] = "on"
+        file["flags"]["rolling"]["defaultVariant"] = "on"
         users = self.holders("rolling")
         for content in (file, {"flags": {}}):
-            self.assertRegex(
-                self.client.run(f"apply {self.file(content)} --prune"), "(?s)(?=.*is tripped)(?=.*rollout under way)"
-            )
+            ended = self.client.attempt(f"apply {self.file(content)} --prune")
+            self.assertEqual(ended.returncode, 4 if content["flags"] else 0, ended.stderr)
+            self.assertRegex(ended.stdout, "(?s)(?=.*is tripped)(?=.*rollout under way)")
             self.assertEqual((self.holders("tripped"), self.holders("rolling")), (set(), users))
         file["flags"]["rolling"]["disabled"] = True
-        self.client.run(f"apply {self.file(file)}")
+        self.client.run(f"apply {self.file(file)} --fail-on-held=false")
         self.assertEqual(self.holders("rolling"), set())
 
     def test_a_fault_names_its_place_and_changes_nothing(self):

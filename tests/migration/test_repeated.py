@@ -169,13 +169,15 @@ class Repeated(MovingTest):
         self.assertTrue(self.values({"country": "IT"})["local"])
         self.assertIn("segments.Home-market", self.load(local, segments=segments("PT")).stderr)
 
-    def test_a_flag_that_was_made_here_is_kept_or_its_replacement_is_named(self):
+    def test_a_flag_that_was_made_here_is_kept_or_replaced_only_on_request(self):
         for key in ("pilot", "trial"):
             self.client.run(f"flag create {key}")
             self.client.run(f"flag off {key}")
         self.load(feature("pilot", 100), options="--keep")
-        report = self.load(feature("pilot", 100), feature("trial", 100))
-        self.assertRegex(report.stdout, "trial: was made here.*turns it on")
+        stopped = self.load(feature("pilot", 100), feature("trial", 100))
+        self.assertEqual((stopped.returncode, "flags.trial (made here)" in stopped.stderr), (4, True))
+        self.assertEqual(self.holders("trial", 20), set())
+        self.load(feature("trial", 100), options="--overwrite")
         self.assertEqual((self.holders("pilot"), bool(self.holders("trial"))), (set(), True))
 
     def test_json_logic_keeps_its_buckets_until_it_is_converted(self):
@@ -221,7 +223,8 @@ class Repeated(MovingTest):
         self.client.run("segment set testers --clause 'beta = true'")
         self.client.run("flag on sale --for 'in-segment(testers)'")
         self.client.run("trip sale --reason test")
-        exported = self.client.read("flag export")
+        self.assertEqual(self.client.attempt("flag export").returncode, 4)
+        exported = self.client.read("flag export --yes")
         self.client.run("resume sale --reason test")
         self.client.run(f"flag import {self.file(exported)}")
         self.assertTrue(self.values({"beta": True})["sale"])

@@ -155,10 +155,10 @@ class Segments(MovingTest):
 
         for is_new, expected in ((True, set()), (False, split)):
             path = self.file(export | {"use_identity_composite_key_for_hashing": is_new})
-            warnings = self.client.read(f"flag import {path}")["warnings"]
+            warnings = self.client.read(f"flag import {path}").get("warnings", [])
             self.assertEqual({note["path"] for note in warnings if "hashes its own ids" in note["message"]}, expected)
 
-    def test_an_export_of_another_environment_is_named(self) -> None:
+    def test_an_export_of_another_environment_is_refused(self) -> None:
         rows = [{"featureName": "menu", "environment": "development", "enabled": True}]
         settings = {"development": {"on": True, "fallthrough": {"variation": 0}}}
         exports = [
@@ -169,10 +169,11 @@ class Segments(MovingTest):
             {"features": [{"id": "menu", "defaultValue": "true", "environments": {"development": {"enabled": True}}}]},
         ]
         for export in exports:
-            for self.environment, options, is_named in [
+            for self.environment, options, is_refused in [
                 ("production", "", True),
                 ("production", "--select development", False),
                 ("dev", "", False),
             ]:
-                said = self.load(export, f"--dry-run {options}")
-                self.assertEqual("the file is from 'development'" in said, is_named, said)
+                ended = self.client.attempt(f"flag import {self.file(export)} --dry-run {options}")
+                self.assertEqual(ended.returncode, 4 if is_refused else 0, ended.stderr)
+                self.assertEqual("the file is from 'development'" in ended.stderr, is_refused, ended.stderr)

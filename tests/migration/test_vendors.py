@@ -56,7 +56,7 @@ class Vendors(MovingTest):
         agreed, refused, wrong = 0, 0, []
         for number, name in enumerate(json.loads((SPECIFICATION / "index.json").read_text())):
             suite, self.environment = json.loads((SPECIFICATION / name).read_text()), f"suite-{number}"
-            ended = self.client.attempt(f"flag import {self.file(suite['state'])}")
+            ended = self.client.attempt(f"flag import {self.file(suite['state'])} --strict=false")
             said = ended.stdout + ended.stderr
             for case in suite.get("tests", []) + suite.get("variantTests", []):
                 key, expected, context = case["toggleName"], case["expectedResult"], dict(case["context"])

@@ -40,8 +40,8 @@ def relay_options(cluster: Cluster, data: str) -> list[str]:
 
 
 def new_relay(cluster: Cluster, data: str, *options: str) -> Node:
-    """A relay that has not started yet. Its log is named after its data folder."""
-    arguments = [*relay_options(cluster, data), *options]
+    """A relay that has not started yet. Its log is named after its data folder, and its metrics need no token."""
+    arguments = [*relay_options(cluster, data), "--set", "metrics_need_token=false", *options]
     relay = Node(cluster.stack, *arguments, command="relay", folder=cluster.folder, log=cluster.folder / f"{data}.log")
     relay.request_seconds = cluster.request_seconds
     return relay

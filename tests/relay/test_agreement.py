@@ -36,8 +36,7 @@ class Agreement(unittest.TestCase):
         cases = json.dumps([{"flag": "menu", "unit": "ada", "variant": "off"}])
         problem = "flag menu uses the list of the segment staff, which is not in the file"
         test = "flag test --file - --definitions"
-        said = self.cluster.run(f"{test} {flags} --segments {segments}", stdin=cases, with_stderr=True)
-        self.assertIn(f"warning: {problem}, so the cases take it for empty", said)
+        self.assertIn(problem, self.cluster.refused(f"{test} {flags} --segments {segments}", stdin=cases))
         self.assertIn(problem, self.cluster.refused(f"{test} {self.saved('all.yaml', 'export')}", stdin=cases))
 
     def test_every_door_applies_the_context_settings(self) -> None:

@@ -98,7 +98,7 @@ class Guides(unittest.TestCase):
         self.assertEqual(report_events(relay, [{"metric": "purchase", "unit": "user-1"}], token)[0], 200)
 
         backup = cluster.folder / "last.fobackup"
-        cluster.run(f"--server {distant.url} backup create {backup} --local --with-history --with-unit-key")
+        cluster.run(f"--server {distant.url} backup create {backup} --local")
         logged = [line for line in distant.log.read_text().splitlines() if "streaming a backup" in line]
         self.assertRegex(logged[-1], "root.*with_unit_key.*true")
         wait_for("the node's warning", lambda: "audit log may lack the request" in distant.log.read_text())

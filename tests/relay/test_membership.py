@@ -53,7 +53,7 @@ class Membership(unittest.TestCase):
         cluster.run(f"webhook create pager --url {cluster.nodes[1].url}/no-such-page")
         cluster.run("webhook ping pager")
         wait_for("the check", lambda: "pager in production" in self.failing().get("webhooks", ""))
-        self.assertIn("featureops_webhooks_failing 1", cluster.nodes[1].request("/metrics")[1])
+        self.assertIn("featureops_webhooks_failing 1", cluster.nodes[1].get("/metrics", cluster.secret()))
 
     def test_the_kill_switch_passes_a_dead_address_and_a_frozen_leader(self):
         cluster = self.cluster

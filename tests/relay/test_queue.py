@@ -32,7 +32,7 @@ class Queue(unittest.TestCase):
         cluster.run("metric set sale --kind proportion")
         for flag in senders:
             cluster.run(f"metric set crash-{flag} --kind proportion --direction lower")
-            cluster.run(f"flag create {flag}")
+            cluster.run(f"flag create {flag} --client")
             arms = "--arm off --arm on --established on --policy fixed --primary-metric sale"
             cluster.run(f"experiment create {flag} --flag {flag} {arms} --guardrail crash-{flag}:per-user")
             cluster.run(f"experiment start {flag}")

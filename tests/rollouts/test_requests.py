@@ -130,6 +130,6 @@ class Requests(WorldTest):
         last = self.until(
             "recovery", lambda: [own for own in receiver.of("incident.updated") if "has recovered" in own["summary"]]
         )[0]
-        self.assertRegex(last["summary"], r"\d+% of GET /cart failed, against 0% for control.*was rolled back")
+        self.assertRegex(last["summary"], r"\d+% of GET /cart failed, against 0% for control.*was undone")
         self.assertEqual(last["url"], "https://flags.example.com/console/incidents/1?env=shop")
         self.assertTrue(0 < int(world.listed("Incident")[0]["usersProtected"]) <= 200)

@@ -99,7 +99,7 @@ class ByHand(NodeTest):
                 node.run("flag " + edit.format(f"k{at}"))
             fields = ("rules", "defaultVariant", "disabled", "disabledServesSafe")
             before = [get_flag(node, f"k{at}").get(field) for field in fields]
-            started = node.attempt(f"rollout start k{at} --by-time --stages 60,80,100 {options}")
+            started = node.attempt(f"rollout start k{at} --by-time --stages 60,80,100 {options}" + " --yes" * (at == 3))
             self.assertEqual("does not reach the users" in started.stderr, at == 2)
             node.run(f"rollout advance k{at}")
             node.run(f"rollout cancel k{at}")

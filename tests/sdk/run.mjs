@@ -80,7 +80,7 @@ const streamingProxy = await listen((request, response) => {
 });
 
 for (const node of nodes) {
-  const join = node > 1 ? ` --join ${hosts[3]}` : "";
+  const join = node > 1 ? ` --join ${hosts[3]}` : " --set initial_history=off";
   const line = `serve --data ${folder}/${node} --node ${node} --listen ${hosts[node - 1]} --peer-listen ${hosts[node + 2]}`;
   start(binary, `${line}${join} --set log_filter=error`.split(" "));
   await eventually(() => cli(node > 1 ? `cluster promote ${node}` : "flag list", hosts[0]));

@@ -270,6 +270,12 @@ impl Site {
             }
         };
 
+        // The nodes of a test's cluster share no folder. An older release does not know the setting.
+        if self.variable("FEATUREOPS_PEER_LISTEN").is_some() && self.binary == binary::featureops()
+        {
+            command.env("FEATUREOPS_INITIAL_HISTORY", "off");
+        }
+
         command
             .arg("serve")
             .env("FEATUREOPS_DATA", &self.data)

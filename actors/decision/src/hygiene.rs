@@ -15,7 +15,7 @@
 //! | `peeking` | yes | a test for one look, read before its horizon |
 //! | `unmatched` | yes, if the arms differ | events came with a receipt for an arm, but under another user key |
 //! | `sum_per_user` | yes, if it decides a lower-is-better verdict | a mean adds up several events per user |
-//! | `no_values` | no | a mean's events are all worth 1, the default for a missing value |
+//! | `no_values` | no | a mean's events are all worth 1 |
 //! | `dominated` | no | a few users make up most of an arm's variance |
 //! | `outside_window`, `ahead_of_exposure` | no | a large share of events is affected |
 //!

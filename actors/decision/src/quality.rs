@@ -369,7 +369,7 @@ fn silent_guardrail(inputs: &v1::DecisionInputs) -> Option<Finding> {
     Some(finding(FindingId::SilentGuardrail.as_str(), false, text))
 }
 
-/// A mean whose events are worth 1 each, which is the API's default for a missing value.
+/// A mean whose events are worth 1 each, as when a sender fills in that value.
 fn without_values(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Option<Finding> {
     let totals = totals(inputs, metric);
     let events: f64 = totals.iter().map(|arm_totals| arm_totals.events).sum();
@@ -379,8 +379,9 @@ fn without_values(inputs: &v1::DecisionInputs, metric: &v1::MetricInput) -> Opti
             .all(|arm_totals| arm_totals.sum == arm_totals.events);
     (metric.kind() == Kind::Mean && is_constant).then(|| {
         let text = format!(
-            "the events of {} are worth 1 each, as events without a value are, so this compares their number; send \
-             each event's value, or use a metric that counts events", crate::inputs::metric_name(inputs, &metric.metric)
+            "the events of {} are worth 1 each, so this compares their number; send \
+             each event's value, or use a metric that counts events",
+            crate::inputs::metric_name(inputs, &metric.metric)
         );
         finding(FindingId::NoValues.as_str(), false, text)
     })

@@ -85,7 +85,7 @@ impl Step {
             (Verb::Campaigns | Verb::Rollouts, _) => &[Owner, Tag],
             (Verb::Comparison, _) => &[Owner, Tag],
             // What waits is listed however long it has waited.
-            (Verb::Approvals, _) if self.value.is_empty() => &[],
+            (Verb::Approvals, _) if matches!(self.value.as_str(), "" | "inbox") => &[],
             (Verb::Approvals | Verb::Digest | Verb::Unused | Verb::Freezes, _) => &[Period],
             (Verb::Audience | Verb::Breakdown, _) => &[Audience],
             // Only a named user is tested for membership.

@@ -131,6 +131,8 @@ impl Parser {
                 true
             }
             Kind::Percent(0.0 | 100.0) if intent.state.is_some() => true,
+            // Every result is at this confidence.
+            Kind::Percent(95.0) if matches!(step.verb, Verb::Results | Verb::Breakdown) => true,
             Kind::Number(number) if intent.count == Some(*number as usize) => true,
             _ if token.word == "xname" => !step.key.is_empty(),
             _ => words(&token.raw).iter().all(|word| known.contains(word)),
@@ -280,6 +282,7 @@ impl Step {
             (Verb::Experiments, _) => "a list of experiments",
             (Verb::Incidents, _) => "incidents and kills",
             (Verb::Decisions, _) => "decisions",
+            (Verb::Approvals, _) if self.value == "inbox" => "the inbox",
             (Verb::Approvals, _) => "change requests",
             (Verb::Policy, _) => "the approval policy",
             (Verb::Usage, _) => "usage",

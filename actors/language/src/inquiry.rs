@@ -336,6 +336,9 @@ impl Parser {
         if about.has("ask_policy") && !about.has("ask_mine") {
             return Ok(Some(about.on_flags(&Step::of(Verb::Policy, ""))));
         }
+        if about.has("ask_approvals") && asks_for_inbox(&about.tokens) {
+            return Ok(Some(vec![valued(Verb::Approvals, "inbox")]));
+        }
         if about.has("ask_approvals") {
             let state = approval_state(&about);
 
@@ -764,6 +767,13 @@ impl Parser {
 
         step
     }
+}
+
+/// Whether a question about what waits means more than approvals.
+fn asks_for_inbox(tokens: &[Token]) -> bool {
+    ["attention", "eyes", "plate"]
+        .into_iter()
+        .any(|word| tokens.has_word(word))
 }
 
 /// Which change requests a question is about. The empty text stands for those that wait.

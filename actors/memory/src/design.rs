@@ -211,6 +211,7 @@ fn guardrails(memory: &Memory, metrics: &[Metric], primary: &str) -> Vec<Guardra
 
     let mut found: Vec<&str> = metrics
         .iter()
+        .filter(|metric| !metric.direction_assumed)
         .filter(protects)
         .map(key)
         .filter(|metric| *metric != primary)

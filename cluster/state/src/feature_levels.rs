@@ -10,16 +10,19 @@
 //!
 //! The peer protocol has a separate level. That one governs the messages between nodes, and this one the log's content.
 
+use featureops_proto::log::change_campaign::Change as CampaignChange;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::{self, RaiseLevel};
+use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::decision::Action;
-use featureops_proto::v1::{Decision, GuardAction, GuardDecision, GuardOwner, principal};
+use featureops_proto::v1::{Campaign, Decision, GuardAction, GuardDecision, GuardOwner, principal};
 use featureops_proto::{Collection, Name};
 use prost::Message as _;
 
 use crate::State;
+use crate::experiments::campaigns::unseen_variants;
 use crate::members::MAX_MEMBERS;
 use crate::replay::levels;
 use crate::store::parse_record_name;
@@ -33,6 +36,24 @@ pub const ROLLING_LEVEL: u32 = 10;
 fn protects(decision: &Decision) -> bool {
     let reduces = |guard: &GuardDecision| guard.action() > GuardAction::Hold;
     decision.action() == Action::Trip || decision.guard.iter().any(reduces)
+}
+
+/// Whether a command holds something that the previous release does not know, and would drop.
+fn needs_current_level(command: &C) -> bool {
+    match command {
+        C::EraseUnit(erase) => !erase.key_digests.is_empty(),
+        C::SubmitChange(submit) => submit
+            .record
+            .iter()
+            .flat_map(|record| &record.request)
+            .flat_map(|request| &request.operations)
+            .any(|step| match &step.request {
+                Some(Operation::UpdateExperiment(_)) => true,
+                Some(Operation::PromoteFlags(promote)) => promote.keep_labels == Some(false),
+                _ => false,
+            }),
+        _ => false,
+    }
 }
 
 /// The level to which a command sets the cluster, or 0 if it sets none.
@@ -64,6 +85,11 @@ impl State {
     #[must_use]
     pub fn feature_level(&self) -> u32 {
         self.feature_level.max(levels::FIRST)
+    }
+
+    /// Whether entries still apply by the rules of an earlier release, as in an old log or before the raise.
+    pub(crate) fn is_below_current_level(&self) -> bool {
+        self.feature_level() < FEATURE_LEVEL
     }
 
     /// Whether a scheduled change is checked again when it runs, against its author's rights and the flag at that time.
@@ -121,6 +147,11 @@ impl State {
     /// No proposer adapts to levels below [`ROLLING_LEVEL`], so those take only what cannot wait for the raise.
     #[must_use]
     pub fn can_store(&self, entry: &log::Entry) -> bool {
+        let must_wait =
+            |command: &C| needs_current_level(command) || self.harms_before_raise(command);
+        if self.is_below_current_level() && entry.command.iter().any(must_wait) {
+            return false;
+        }
         if self.feature_level() >= ROLLING_LEVEL || !self.initialized {
             return true;
         }
@@ -158,6 +189,26 @@ impl State {
             _ => false,
         }
         })
+    }
+
+    /// Whether the previous release's rules would let a command dilute a result, or serve a generated value unseen.
+    fn harms_before_raise(&self, command: &C) -> bool {
+        match command {
+            C::SetFlag(set) => set.flag.iter().any(|flag| self.takes_enrolled_users(flag)),
+            C::SubmitChange(submit) => submit
+                .record
+                .iter()
+                .flat_map(|record| &record.steps)
+                .any(|step| !self.can_store_step(&step.entry)),
+            C::ChangeCampaign(change) => {
+                matches!(change.change, Some(CampaignChange::StartRound(_)))
+                    && parse_record_name::<Campaign>(&change.name)
+                        .ok()
+                        .and_then(|(environment, id)| self.stored::<Campaign>(environment, id))
+                        .is_some_and(|stored| unseen_variants(&stored.value).next().is_some())
+            }
+            _ => false,
+        }
     }
 
     fn can_store_step(&self, entry: &[u8]) -> bool {

@@ -72,6 +72,7 @@ pub use featureops_proto::initial_weights;
 pub use featureops_proto::log::Reply;
 pub use flags::earlier_splits::nest_shares;
 pub use flags::environments::{MAX_ENVIRONMENTS, MAX_IMPORT_BYTES};
+pub use flags::named_users::NamedUsers;
 pub use flags::relays;
 pub use flags::segments::{MAX_CHANGED as MAX_SEGMENT_UNITS_CHANGED, MAX_SEGMENTS, Shards};
 pub use flags::sticky::settle as settle_sticky_splits;

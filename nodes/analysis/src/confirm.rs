@@ -62,7 +62,7 @@ pub fn audience(conditions: Vec<Condition>, known: &[Segment]) -> (Segment, bool
     (segment, true)
 }
 
-/// A new test with an earlier one's metrics, and its choice of users.
+/// A new test with an earlier one's metrics, its durations, and its choice of users.
 #[must_use]
 pub fn repeated(earlier: &Experiment, new: Experiment) -> Experiment {
     Experiment {
@@ -70,6 +70,7 @@ pub fn repeated(earlier: &Experiment, new: Experiment) -> Experiment {
         secondary_metrics: earlier.secondary_metrics.clone(),
         guardrails: earlier.guardrails.clone(),
         min_duration_seconds: earlier.min_duration_seconds,
+        duration_seconds: earlier.duration_seconds,
         holdouts: earlier.holdouts.clone(),
         unit_attribute: earlier.unit_attribute.clone(),
         audience: earlier.audience.clone(),

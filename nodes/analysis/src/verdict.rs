@@ -5,7 +5,6 @@ use featureops_decision::analysis::ruling::{Evidence, Guarded, Ruling, believed,
 use featureops_decision::ruling::{Facts, Outcome, rule};
 use featureops_proto::internal::words::{FindingId, VerdictWord};
 use featureops_text::format::{count_text as count, digits, part_text as part, percent_text};
-use featureops_text::internal::result::NEEDS_DIRECTION;
 use serde_json::{Value, json};
 
 use super::Method;
@@ -264,18 +263,6 @@ fn is_breached(line: &Line<'_>) -> bool {
     line.direction() < 0 && line.metric.guardrail.is_some_and(|margin| size > margin)
 }
 
-/// The request for the direction of a guardrail that the arm has moved.
-fn direction_question<'a>(report: &'a Report<'_>, arm: &str) -> Option<&'a str> {
-    let mut questions = report
-        .hygiene
-        .iter()
-        .filter(|finding| finding.id == NEEDS_DIRECTION);
-
-    questions
-        .find(|finding| finding.arm.as_deref() == Some(arm))
-        .map(|finding| finding.text.as_str())
-}
-
 /// The ruling that a live experiment has too. `lines` are the arm's, and begin with `primary`.
 fn outcome(report: &Report<'_>, primary: &Line<'_>, lines: &[&Line<'_>]) -> Outcome {
     let mut facts = Facts::default();
@@ -287,8 +274,7 @@ fn outcome(report: &Report<'_>, primary: &Line<'_>, lines: &[&Line<'_>]) -> Outc
             .direction()
             .min(i8::from(believed_among_arms(report, primary))),
     );
-    facts.harms_another_metric =
-        harmed(lines).is_some() || direction_question(report, primary.arm).is_some();
+    facts.harms_another_metric = harmed(lines).is_some();
     facts.awaits_guardrail = guards(lines)
         .iter()
         .any(|line| !line.guard.is_some_and(|guard| guard.kept));
@@ -368,14 +354,6 @@ fn decision(
 
     let primary_name = name(primary);
     let id = primary.id();
-
-    if let (Outcome::Mixed, Some(question)) = (outcome, direction_question(report, primary.arm)) {
-        say(
-            format!("Undecided: {primary_name} is significantly better, but {question}."),
-            &[&id, NEEDS_DIRECTION],
-        );
-        return VerdictWord::KeepRunning.as_str();
-    }
 
     if let (Outcome::Mixed, Some(worse)) = (outcome, harmed(lines)) {
         let text = format!(

@@ -1,5 +1,5 @@
-//! `alarm`: what an outside monitor runs when it sees harm. The flag trips if its protection level allows, else a
-//! decision waits for a person.
+//! `alarm`: what an outside monitor runs when it sees harm. The flag is rolled back if its protection level allows,
+//! else a decision waits for a person.
 
 use clap::Args;
 use featureops_proto::Collection::Flags;
@@ -35,8 +35,7 @@ pub async fn run(session: &Session, args: AlarmArgs) -> Result<(), Failure> {
 
     let answer = writer.write(request).await?;
 
-    // An alarm that undoes a rollout is applied without tripping the flag.
-    let status = if answer.tripped || args.write.dry_run {
+    let status = if answer.tripped || answer.undone || args.write.dry_run {
         None
     } else {
         let name = answer.decision.clone();
@@ -47,14 +46,20 @@ pub async fn run(session: &Session, args: AlarmArgs) -> Result<(), Failure> {
     session.show(&answer, |page| {
         let number = key_of(&answer.decision);
         if args.write.dry_run {
-            let what = if answer.tripped { "trip the flag" } else { "wait for approval" };
+            let what = if answer.tripped {
+                "trip the flag"
+            } else if answer.undone {
+                "undo the rollout"
+            } else {
+                "wait for approval"
+            };
             page.line(Tone::Good, format!("the alarm would {what}; nothing was changed"));
             return;
         }
 
         if answer.tripped {
             page.line(Tone::Bad, format!("tripped flag {} by decision {number}", args.key));
-        } else if status == Some(Status::Applied) {
+        } else if answer.undone {
             page.line(Tone::Bad, format!("undid the rollout of {} by decision {number}", args.key));
         } else if status == Some(Status::Shadow) {
             page.line(Tone::Warn, format!("decision {number} is only recorded, because the protection level is observe"));
@@ -63,7 +68,7 @@ pub async fn run(session: &Session, args: AlarmArgs) -> Result<(), Failure> {
                 Tone::Warn,
                 format!(
                     "decision {number} needs approval: the protection level does not allow an automatic \
-                 trip"
+                 rollback"
                 ),
             );
 

@@ -4,7 +4,7 @@ use clap::Args;
 use featureops_api::unary;
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::{self};
-use featureops_terminal::consequences::{agrees, has_person};
+use featureops_terminal::consequences::agrees;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, progress};
@@ -26,13 +26,10 @@ pub struct AskArgs {
     #[arg(long, conflicts_with = "words")]
     chat: bool,
     /// Show the plan without applying it.
-    #[arg(long, conflicts_with = "yes")]
+    #[arg(long)]
     plan_only: bool,
-    /// Apply the plan without confirmation.
-    #[arg(long, short)]
-    yes: bool,
     /// Let --yes also apply a plan that came from a language model. If you have just read its plan for the same text, that plan is applied.
-    #[arg(long, requires = "yes")]
+    #[arg(long)]
     trust_model: bool,
     /// With --trust-model, refuse a model's plan unless it is the one that you read.
     #[arg(long, requires = "trust_model", conflicts_with = "chat")]
@@ -43,6 +40,14 @@ pub struct AskArgs {
 }
 
 pub async fn run(session: &Session, args: AskArgs) -> Result<(), Failure> {
+    // The parser of a subcommand does not see a global option that stands before it.
+    if args.plan_only && session.is_confirmed() {
+        return Err(Failure::usage("--plan-only cannot be used with --yes"));
+    }
+    if args.trust_model && !session.is_confirmed() {
+        return Err(Failure::usage("--trust-model needs --yes"));
+    }
+
     let mut history = Vec::new();
     if !args.chat {
         return turn(session, &args, args.words.join(" "), &mut history).await;
@@ -113,16 +118,14 @@ async fn turn(
         Some(plan) if !args.plan_only => {
             let is_by_model = response.source == "model";
             if is_by_model && args.trust_model && !args.chat && !response.reused {
-                confirm_new_plan(args)?;
+                warn_of_new_plan(args)?;
             }
 
-            let is_confirmed = args.yes && (args.trust_model || !is_by_model);
-            apply(session, plan, is_confirmed, args.yes)
-                .await
-                .map(|done| {
-                    pending = done.pending_change;
-                    pending.is_empty()
-                })
+            let is_confirmed = session.is_confirmed() && (args.trust_model || !is_by_model);
+            apply(session, plan, is_confirmed).await.map(|done| {
+                pending = done.pending_change;
+                pending.is_empty()
+            })
         }
         _ if response.kind() == Kind::Clarification => Err(Failure::usage(
             "the request needs clarification; nothing was changed",
@@ -164,7 +167,7 @@ async fn turn(
 }
 
 /// Whoever has read a plan expects that one, and cannot know that its node has restarted since.
-fn confirm_new_plan(args: &AskArgs) -> Result<(), Failure> {
+fn warn_of_new_plan(args: &AskArgs) -> Result<(), Failure> {
     if args.as_read {
         let message =
             "no running node has a plan that you read for this request; nothing was changed";
@@ -174,24 +177,18 @@ fn confirm_new_plan(args: &AskArgs) -> Result<(), Failure> {
     progress(
         "warning: the language model has just written this plan, because no running node has one that you read for this request",
     );
-    if agrees_or_is_absent("Apply this plan?") {
-        return Ok(());
-    }
-    Err(Failure::refused(
-        "the plan was not confirmed; nothing was changed",
-    ))
+    Ok(())
 }
 
 async fn apply(
     session: &Session,
     plan: &v1::AskPlan,
     is_confirmed: bool,
-    has_yes: bool,
 ) -> Result<v1::ApplyPlanResponse, Failure> {
     if !is_confirmed {
         let refused = Failure::refused("the plan was not confirmed; nothing was changed");
         if !is_terminal(&std::io::stdin()) || session.settings.output != Output::Table {
-            return Err(refused.note(if has_yes {
+            return Err(refused.note(if session.is_confirmed() {
                 "this plan came from a language model: confirm it in a terminal, or add --trust-model"
             } else {
                 "add --yes to apply it, or --plan-only to only see it"
@@ -218,7 +215,7 @@ async fn apply(
 
     // The plan has shown its consequences among its notes.
     session
-        .without_questions()
+        .confirmed()
         .client
         .call(client::Intent::Write { repeat_with }, request, unary)
         .await
@@ -267,9 +264,4 @@ fn describe(page: &mut Page, response: &v1::AskResponse) {
         page.lines(Tone::Plain, plan.runbook.lines());
         page.blank();
     }
-}
-
-/// Asks only at a terminal, so that scripts go on.
-pub fn agrees_or_is_absent(question: &str) -> bool {
-    !has_person() || agrees(question)
 }

@@ -10,6 +10,7 @@ use featureops_proto::v1;
 use featureops_terminal::calls;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
+use featureops_terminal::render::parse_share;
 use featureops_terminal::session::{Session, WriteArgs, progress};
 use featureops_text::format::{key_of, share_text};
 use featureops_text::span::{moment_text, parse_moment, parse_span};
@@ -69,8 +70,8 @@ pub enum AutonomyCommand {
         /// Limit one action (reallocate, trip or promote), e.g. reallocate=guarded. Repeatable.
         #[arg(long, value_name = "ACTION=LEVEL")]
         action: Vec<String>,
-        /// Maximum traffic to new variants in any experiment, e.g. 20% or 2000 basis points.
-        #[arg(long, value_name = "SHARE", value_parser = crate::layer::parse_basis_points)]
+        /// Maximum traffic to new variants in any experiment, such as 20%.
+        #[arg(long, value_name = "SHARE", value_parser = parse_share)]
         new_arm_budget: Option<u32>,
         #[command(flatten)]
         request: WriteArgs,

@@ -4,7 +4,7 @@ mod returning;
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::{ArgAction, Args, Subcommand};
 use featureops_api::rpc::backup_service_client::BackupServiceClient;
 use featureops_api::unary;
 use featureops_cluster::Environment;
@@ -71,24 +71,23 @@ impl PassphraseArgs {
 pub enum BackupCommand {
     /// Back up the running cluster to a file (mode 0600).
     #[command(
-        after_help = "A backup contains secrets: receipt signing keys and token hashes. The unit key, which hashes targeting keys,
-is included only with --with-unit-key; otherwise restoring requires --unit-key FILE.
-The event history's files are included only with --with-history.
+        after_help = "A backup holds everything that a restore needs: the cluster's state, the event history's files, and the
+unit key, which hashes targeting keys. It also contains receipt signing keys and token hashes.
 With a passphrase the file is encrypted in the age format.
   featureops backup create /backups       # generates the file name
-  featureops backup create /backups --with-history --with-unit-key --passphrase-file FILE   # everything
+  featureops backup create /backups --passphrase-file FILE
   featureops backup verify /backups/NAME.fobackup
-  featureops restore /backups/NAME.fobackup --data ./new --unit-key unit.key"
+  featureops restore /backups/NAME.fobackup --data ./new"
     )]
     Create {
         /// Output file, or a folder in which to create it. An existing file is never overwritten.
         #[arg(value_name = "FOLDER|FILE")]
         to: PathBuf,
-        /// Include the unit key. Anyone with the backup can then check whether a given user is in it.
-        #[arg(long)]
+        /// Include the unit key. With --with-unit-key=false, a restore needs a copy of the file unit.key.
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
         with_unit_key: bool,
         /// Include the event history's files. If one cannot be read, the backup is saved without it and the command fails.
-        #[arg(long)]
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
         with_history: bool,
         /// Back up the node's local state, even if it cannot reach a leader.
         #[arg(long)]
@@ -120,10 +119,10 @@ With a passphrase the file is encrypted in the age format.
 #[derive(Debug, Args)]
 #[command(
     after_help = "The restored cluster has one node and a new ID, so the original nodes cannot join it with their old data.
-Flags, experiments, counts, tokens and the audit log are as of the backup. Overdue schedules run at startup, unless you pass --hold.
+Flags, experiments, counts, tokens and the audit log are as of the backup. Automation waits until you remove the freeze that the restore adds.
 Receipts issued before the backup remain valid.
   featureops restore NAME.fobackup --data ./new --dry-run   # lists what would come back
-  featureops restore NAME.fobackup --data ./new --hold
+  featureops restore NAME.fobackup --data ./new
   featureops serve --data ./new"
 )]
 pub struct RestoreArgs {
@@ -142,8 +141,8 @@ pub struct RestoreArgs {
     /// Only test the backup: the new cluster has no webhooks, and does not use the original one's history store.
     #[arg(long)]
     drill: bool,
-    /// Start with a freeze in every environment, so that schedules, rollouts and ramps wait until you remove it.
-    #[arg(long)]
+    /// Start with a freeze in every environment, so that schedules, rollouts and ramps wait until you remove it. With --hold=false, overdue schedules run at startup.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
     hold: bool,
     /// Check the backup and list what it would bring back, without writing anything.
     #[arg(long)]
@@ -163,9 +162,9 @@ pub async fn run(session: &Session, command: BackupCommand) -> Result<(), Failur
             request,
         } => {
             let asked = v1::StreamBackupRequest {
-                with_unit_key,
+                with_unit_key: Some(with_unit_key),
                 local,
-                with_history,
+                with_history: Some(with_history),
             };
 
             let passphrase = passphrase.read()?;
@@ -262,12 +261,6 @@ async fn create(
         note(session, &manifest, &request_id).await;
     }
     warn_of_space(&path, manifest.file_bytes);
-    if asked.with_unit_key && passphrase.is_none() {
-        progress(
-            "THIS FILE CONTAINS THE UNIT KEY: anyone who has it can check whether a given user is in it. \
-             Protect it like unit.key.",
-        );
-    }
 
     session.show(&manifest, |page| {
         page.line(Tone::Good, format!("written to {}", manifest.file));
@@ -432,7 +425,7 @@ fn describe(page: &mut Page, manifest: &BackupManifest) {
         ("sha256", hex(&tail.sha256)),
     ]);
 
-    let absent = "the event history's files are not included, and queries and results need them: use --with-history";
+    let absent = "the event history's files are not included, and queries and results need them: keep a copy of them";
     describe_history(page, manifest, absent);
 }
 
@@ -554,7 +547,7 @@ pub async fn run_restore(session: &Session, args: RestoreArgs) -> Result<(), Fai
 
     let options = Options {
         is_drill: drill,
-        holds_automation: hold,
+        skips_hold: !hold,
         is_dry_run: dry_run,
     };
 

@@ -14,11 +14,16 @@ pub enum ConnectorCommand {
     #[command(after_help = "Example:\n  featureops connector list")]
     List,
     /// Delete a connector's offsets and unsent records. Kafka records that are then read again count again.
-    #[command(after_help = "Example:\n  featureops connector reset warehouse")]
+    #[command(
+        after_help = "Examples:\n  featureops connector reset warehouse\n  featureops connector reset kafka-in --topic orders"
+    )]
     Reset {
         /// The connector. If it is still configured, it starts again as new.
         #[arg(value_parser = ["kafka-in", "kafka-out", "warehouse"])]
         id: String,
+        /// For kafka-in: forget only this topic's offsets, as after it was recreated. Required if the nodes read several topics. Repeatable.
+        #[arg(long = "topic", value_name = "TOPIC")]
+        topics: Vec<String>,
         #[command(flatten)]
         write: WriteArgs,
     },
@@ -30,9 +35,10 @@ pub async fn run(session: &Session, command: ConnectorCommand) -> Result<(), Fai
             let all = session.read(v1::ListConnectorsRequest {}).await?;
             session.show(&all, |page| describe(page, &all.connectors))
         }
-        ConnectorCommand::Reset { id, write } => {
+        ConnectorCommand::Reset { id, topics, write } => {
             let request = v1::ResetConnectorRequest {
                 name: format!("connectors/{id}"),
+                topics,
                 ..Default::default()
             };
             let done = session.writer(&write)?.write(request).await?;

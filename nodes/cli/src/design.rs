@@ -17,7 +17,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, progress};
 use featureops_terminal::settings::Output;
-use featureops_text::format::{count_text, parse_fraction, part_text};
+use featureops_text::format::{count_text, parse_fraction, parse_lift, part_text};
 use featureops_text::span::parse_span;
 use featureops_tools::analyze::print_value;
 use serde_json::json;
@@ -69,7 +69,7 @@ pub struct EffectArgs {
     #[arg(long, value_name = "SD", requires = "mean")]
     sd: Option<f64>,
     /// Minimum detectable effect, as a relative lift: 0.05 or 5%.
-    #[arg(long, value_name = "LIFT", allow_hyphen_values = true, value_parser = parse_fraction)]
+    #[arg(long, value_name = "LIFT", allow_hyphen_values = true, value_parser = parse_lift)]
     lift: f64,
     /// Two-sided significance level.
     #[arg(long, default_value_t = 0.05)]
@@ -282,14 +282,6 @@ fn sample_size(
 ) -> Result<(), Failure> {
     let sizes = sizes(&args.effect, goal)?;
     let first = sizes.first().map_or(0.0, |(_, units)| *units);
-
-    let lift = args.effect.lift;
-    if lift > 1.0 {
-        progress(&format!(
-            "warning: a lift of {lift} is +{:.0}%; for {lift} percent, write {lift}%",
-            lift * 100.0
-        ));
-    }
 
     // The sequence's own size: the smallest whose last look has the power.
     let mut low = 0.0;

@@ -14,7 +14,7 @@ use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render::split_pair;
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_terminal::settings::Output;
-use featureops_terminal::{failure, render, session};
+use featureops_terminal::{render, session};
 use featureops_text::format::key_of;
 use featureops_text::internal::everywhere::not_copied_text;
 use featureops_text::span::moment_text;
@@ -41,9 +41,9 @@ pub enum EnvironmentCommand {
     Delete {
         /// Environment name
         id: String,
-        /// Refuse if applications use the environment, instead of asking or warning. Use it in scripts.
-        #[arg(long)]
-        if_unused: bool,
+        /// Delete it only if applications do not use it [default: true]. With false, it is the same as --yes.
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+        if_unused: Option<bool>,
         #[command(flatten)]
         write: WriteArgs,
     },
@@ -52,10 +52,10 @@ pub enum EnvironmentCommand {
 /// Which bytes `fractional` and the allocation hash.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Generation {
-    /// Hash text, like flagd 0.16 and its clients up to October 2026.
+    /// Hash text, like flagd before 0.18.
     #[value(name = "2")]
     Second,
-    /// Hash deterministic CBOR, like newer clients.
+    /// Hash deterministic CBOR, like flagd 0.18 and later.
     #[value(name = "3")]
     Third,
 }
@@ -134,14 +134,24 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
             write,
         } => {
             let name = name(session, Some(&id))?;
-            let writer = session.writer(&write)?;
+            let confirmed = session.confirmed();
+            let writer = if if_unused == Some(false) {
+                &confirmed
+            } else {
+                session
+            }
+            .writer(&write)?;
             let request = v1::DeleteEnvironmentRequest {
                 name,
                 ..Default::default()
             };
 
-            confirm_deletion(session, &request, if_unused, write.dry_run).await?;
             let answer = writer.write(request).await?;
+            let is_in_use = answer.recent_requests > 0 || answer.application_tokens > 0;
+            if write.dry_run && if_unused == Some(true) && is_in_use {
+                return Err(Failure::refused("the environment was not deleted"));
+            }
+
             let flags = featureops_text::format::plural(answer.archived_flags.into(), "flag");
             let text = match write.dry_run {
                 true => format!("would delete {id}, and archive {flags}"),
@@ -150,41 +160,6 @@ pub async fn run(session: &Session, command: EnvironmentCommand) -> Result<(), F
 
             session.show_done(&answer, text)
         }
-    }
-}
-
-/// Warns if applications use the environment. If the rehearsal is refused, the deletion reports that.
-async fn confirm_deletion(
-    session: &Session,
-    request: &v1::DeleteEnvironmentRequest,
-    if_unused: bool,
-    is_dry_run: bool,
-) -> Result<(), Failure> {
-    use featureops_text::format::plural;
-    let rehearsal = v1::DeleteEnvironmentRequest {
-        validate_only: true,
-        ..request.clone()
-    };
-
-    let usage = match session.client.read(rehearsal, featureops_api::unary).await {
-        Err(failure) if if_unused || failure.exit == failure::Exit::Unavailable => {
-            return Err(failure);
-        }
-        Ok(usage) if usage.recent_requests > 0 || usage.application_tokens > 0 => usage,
-        _ => return Ok(()),
-    };
-
-    session::progress(&format!(
-        "warning: {} is in use, with {} in the last day and {}; applications will get their fallback values, and its segments cannot be restored",
-        key_of(&request.name),
-        plural(usage.recent_requests, "request"),
-        plural(usage.application_tokens.into(), "application token")
-    ));
-
-    if !if_unused && (is_dry_run || crate::ask::agrees_or_is_absent("Delete it?")) {
-        Ok(())
-    } else {
-        Err(Failure::refused("the environment was not deleted"))
     }
 }
 

@@ -27,6 +27,7 @@ use featureops_proto::v1;
 use featureops_terminal::calls::{self, experiment as fetch, start_experiment as start};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
+use featureops_terminal::render::parse_share;
 use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_text::format;
 use featureops_text::format::{key_of, share_text, word_of};
@@ -39,7 +40,7 @@ pub use self::definition::guardrail;
 pub use self::find::{ended, print_csv};
 pub use self::run::share::parse as parse_enrolled_share;
 use super::autonomy::Level;
-use super::layer::{self, parse_share};
+use super::layer;
 use super::listing::{MAX_LISTED, read_pages};
 
 #[derive(Debug, Subcommand)]
@@ -145,7 +146,7 @@ pub enum ExperimentCommand {
     /// experiment, this starts a cool-down.
     LayerShare {
         key: String,
-        /// The new share, e.g. 30% or 3000 basis points.
+        /// The new share, such as 30%.
         #[arg(value_parser = parse_share)]
         share: u32,
         #[command(flatten)]

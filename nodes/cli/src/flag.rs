@@ -57,9 +57,6 @@ pub enum FlagCommand {
     /// Archive a flag. It evaluates as not found, and its history is kept.
     Archive {
         key: String,
-        /// In a terminal, do not ask before archiving a flag that is in use. With --all-environments, a script needs it for such a flag.
-        #[arg(long, short)]
-        yes: bool,
         #[command(flatten)]
         scope: EverywhereArgs,
         /// Fail if the flag changed since this etag was read.
@@ -151,31 +148,21 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
         FlagCommand::Usage(args) => usage::run(session, args).await,
         FlagCommand::Set(args) => definition::set(session, *args).await,
         FlagCommand::Archive {
-            key,
-            yes,
-            scope,
-            write,
-            ..
+            key, scope, write, ..
         } if scope.all_environments => {
             let run = Run {
                 key: &key,
                 edit: Edit::Archive,
                 args: &scope,
-                yes,
                 write: &write,
             };
             Box::pin(run.run(session)).await
         }
         FlagCommand::Archive {
-            key,
-            etag,
-            yes,
-            write,
-            ..
+            key, etag, write, ..
         } => {
-            archive::confirm(session, &key, yes || write.dry_run).await?;
-            let unasked = session.without_questions();
-            let writer = if yes { &unasked } else { session }.writer(&write)?;
+            archive::warn_of_references(session, &key).await;
+            let writer = session.writer(&write)?;
             let request = v1::ArchiveFlagRequest {
                 name: session.name(Flags, &key)?,
                 etag: etag.unwrap_or_default(),
@@ -208,7 +195,6 @@ pub async fn run(session: &Session, command: FlagCommand) -> Result<(), Failure>
                 key: &key,
                 edit: Edit::Restore,
                 args: &scope,
-                yes: false,
                 write: &write,
             };
             Box::pin(run.run(session)).await

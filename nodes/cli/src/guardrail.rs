@@ -60,7 +60,7 @@ pub enum GuardrailCommand {
   featureops guardrail set checkout --suggested
   featureops guardrail set checkout --metric 'server_spans.error:max=1%,where=http.route=/cart'
   featureops guardrail set checkout --metric timeout --metric latency:p99,limit=20%
-  featureops guardrail set checkout --metric errors_total:per=requests_total --metric 'db.*:hold-only'
+  featureops guardrail set checkout --metric errors_total:per=requests_total,lower --metric 'db.*:hold-only'
 
 Options of a metric, separated by commas:
   mean, rate, p50, p99 ...   what to compare [default: by the metric's kind]
@@ -73,7 +73,7 @@ Options of a metric, separated by commas:
   warm-up=5m                 ignore a variant's first minutes
   minimum=N                  events needed before any action
   missing=hold               without data: hold, ignore or roll-back [default: hold]
-  higher, lower              which way is better [default: the metric's direction, or lower]
+  higher, lower              which way is better [default: the metric's direction; lower for NAME.error and durations]
   outcomes, telemetry        the source [default: outcomes if the metric is defined]
   by-route                   also judge each service and route of server_spans against itself
   query=PROMQL               last option: ask Prometheus, with max= or min=; {{flag}} and {{variant}} are filled in
@@ -95,7 +95,7 @@ pub struct SetArgs {
     /// How far back evidence counts, in telemetry periods (minutes by default) [default: 60].
     #[arg(long, value_name = "PERIODS", value_parser = clap::value_parser!(u32).range(5..=360))]
     window: Option<u32>,
-    /// Keep the options that you do not give of a guardrail that the flag already has.
+    /// Keep the options that you do not give of a guardrail that the flag already has. Dropping them takes --yes.
     #[arg(long, conflicts_with = "replace")]
     update: bool,
     /// Remove the guardrails that are not given.

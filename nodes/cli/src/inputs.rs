@@ -13,6 +13,8 @@ use featureops_terminal::session::{DRY_RUN, Session, progress};
 use featureops_text::internal::consequences::unknown_environment;
 use featureops_text::nearest::nearest;
 
+use crate::token::ALL_ENVIRONMENTS;
+
 /// What a command does with the environment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Scope {
@@ -87,10 +89,15 @@ const SCOPES: [(Scope, &[&str]); 4] = [
             "upgrade",
             "model",
             "memory search-by-meaning",
-            "unit hash",
+            "unit",
         ],
     ),
 ];
+
+/// These change how all environments work, so they need a confirmation from whoever works in one by default.
+const SHARED_SETTINGS: [&str; 3] = ["history set", "budget set", "telemetry configure"];
+/// These change who may act in all environments.
+const SHARED_RIGHTS: [&str; 4] = ["token update", "team set", "team assign", "team delete"];
 
 /// These say themselves that an environment does not exist, or name theirs in an argument.
 const CHECK_THEIR_ENVIRONMENT: [&str; 5] = [
@@ -129,7 +136,7 @@ const UNREAD: &[(&[&str], &[&str], Unread)] = &[
         Unread::Because("only 'change comment' adds one to a pending change"),
     ),
     (
-        &["unit erase", "flag set", "flag archive", "flag revert"],
+        &["flag set", "flag archive", "flag revert"],
         &["--environment"],
         Unread::With("--all-environments"),
     ),
@@ -277,13 +284,48 @@ impl Given {
         if self.path == "design sample-size" && self.has("--metric") {
             return Scope::One;
         }
+        let all_environments = self.typed.get("--all-environments");
+        if self.path == "unit erase" && all_environments.is_some_and(|values| *values == ["false"])
+        {
+            return Scope::One;
+        }
+        if self.creates_token() && !self.has("--in") && !self.has_only_scoped_roles() {
+            return Scope::One;
+        }
         let listed = SCOPES.iter().find(|(_, commands)| self.is_among(commands));
         listed.map_or(Scope::One, |(scope, _)| *scope)
     }
 
+    fn creates_token(&self) -> bool {
+        self.path == "token create" || self.path == "token invite" && self.has("--role")
+    }
+
+    fn typed_environment(&self) -> Option<&String> {
+        self.typed.get("--environment")?.last()
+    }
+
+    /// Refuses a write that names one environment, and would change them all.
+    pub fn check_typed_environment(&self) -> Result<(), Failure> {
+        let Some(environment) = self.typed_environment() else {
+            return Ok(());
+        };
+        if !self.is_among(&SHARED_SETTINGS) && !self.is_among(&SHARED_RIGHTS) {
+            return Ok(());
+        }
+
+        let path = &self.path;
+        let fix = if path == "token update" {
+            format!("leave out --environment, and write a role as edit@{environment} to limit it")
+        } else {
+            "to change them all, leave out --environment".to_owned()
+        };
+        let message = format!("'{path}' covers all environments, and not only {environment}");
+        Err(Failure::usage(message).note(fix))
+    }
+
     /// Names the typed options that the command will not read.
     pub fn warn_of_unread_options(&self) {
-        if let Some(environment) = self.typed.get("--environment").and_then(|all| all.last()) {
+        if let Some(environment) = self.typed_environment() {
             self.warn_of_scope(environment);
         }
 
@@ -318,27 +360,29 @@ impl Given {
     }
 
     /// For an environment that a variable or the configuration file has chosen for every command.
-    pub fn warn_of_default_environment(&self, environment: &str) {
-        if !self.has("--environment") && self.scope() == Scope::Shared {
-            self.warn_of_scope(environment);
+    pub fn check_default_environment(&self, session: &Session) -> Result<(), Failure> {
+        if self.has("--environment") || self.scope() != Scope::Shared {
+            return Ok(());
         }
+
+        self.warn_of_scope(&session.settings.environment);
+        if self.is_among(&SHARED_SETTINGS) && !self.has("--dry-run") {
+            return session.confirm("Change all environments?");
+        }
+        Ok(())
     }
 
     fn warn_of_scope(&self, environment: &str) {
         let path = &self.path;
-        let creates_token = path == "token create" || path == "token invite" && self.has("--role");
+        let is_covered = |id: &String| id == environment || id == ALL_ENVIRONMENTS;
         let warning = match self.scope() {
             Scope::One => return,
             Scope::None => format!("--environment has no effect, because '{path}' reads none"),
-            Scope::Shared if creates_token => match self.typed.get("--in") {
-                Some(named) if named.iter().any(|id| id == environment) => return,
-                Some(_) => format!(
+            Scope::Shared if self.creates_token() => match self.typed.get("--in") {
+                Some(named) if !named.iter().any(is_covered) => format!(
                     "--in decides where the token is valid, so it is not valid in {environment}"
                 ),
-                None if self.has_only_scoped_roles() => return,
-                None => format!(
-                    "the token covers all environments, and not only {environment}; to limit it, add --in {environment}"
-                ),
+                _ => return,
             },
             Scope::Shared if path == "audit list" => match self.typed.get("--in") {
                 Some(named) if named.iter().any(|id| id == environment) => return,

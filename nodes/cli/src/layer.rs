@@ -5,9 +5,8 @@ use featureops_proto::Collection::{Experiments, Holdouts, Layers};
 use featureops_proto::v1;
 use featureops_terminal::failure::{Failure, present};
 use featureops_terminal::page::{Cell, Page, Tone};
-use featureops_terminal::session;
+use featureops_terminal::render::parse_share;
 use featureops_terminal::session::{Session, verb};
-use featureops_text::format;
 use featureops_text::format::{key_of, share_text};
 
 use super::experiment::ChangeArgs;
@@ -45,14 +44,14 @@ pub enum HoldoutCommand {
     Get { key: String },
     /// List the environment's holdouts.
     List,
-    /// Create or update a holdout. It cannot shrink while experiments use it, and a share of 0 ends it.
+    /// Create or update a holdout. Running experiments keep their users. It cannot shrink while they use it, and a share of 0 ends it.
     #[command(after_help = "Examples:
   featureops holdout set q3 --share 5% --everywhere true
-  featureops holdout set prices --share 200             # basis points: 2%, for experiments that name it
+  featureops holdout set prices --share 2%              # for experiments that name it
   featureops experiment create button --holdout prices ...")]
     Set {
         key: String,
-        /// Share of users to hold out, e.g. 5% or 500 basis points.
+        /// Share of users to hold out, such as 5%.
         #[arg(long, value_parser = parse_share)]
         share: Option<u32>,
         /// Apply to all experiments in the environment, not only those created with --holdout.
@@ -79,28 +78,12 @@ pub struct PlacementArgs {
     /// The layer to run in. Experiments in a layer are mutually exclusive.
     #[arg(long, requires = "layer_share")]
     pub layer: Option<String>,
-    /// Share of the layer to reserve at the start, e.g. 30% or 3000 basis points.
+    /// Share of the layer to reserve at the start, such as 30%.
     #[arg(long, value_name = "SHARE", requires = "layer", value_parser = parse_share)]
     pub layer_share: Option<u32>,
     /// Exclude this holdout's users, in addition to global holdouts. Repeatable.
     #[arg(long)]
     pub holdout: Vec<String>,
-}
-
-/// `30%` or `3000`. Warns of a plain number that may have been meant as a percentage.
-pub fn parse_share(text: &str) -> Result<u32, String> {
-    if let Ok(number @ 1..=100) = text.parse() {
-        let share = format::share_text(number);
-        session::progress(&format!(
-            "note: {number} is {share}, in basis points; for percent, write {number}%"
-        ));
-    }
-    featureops_terminal::render::parse_share(text)
-}
-
-/// Like [`parse_share`], but leaves the range check of a plain number to the server.
-pub fn parse_basis_points(text: &str) -> Result<u32, String> {
-    parse_share(text).or_else(|error| text.parse().map_err(|_| error))
 }
 
 /// `30 % of checkout-page`; empty without a layer.
@@ -447,6 +430,11 @@ async fn set_holdout(
 
         if holdout.basis_points == 0 {
             describe_released(page, &before, dry_run);
+        } else {
+            page.line(
+                Tone::Faint,
+                "experiments that are already running keep the holdouts that they started with",
+            );
         }
         if holdout.basis_points == 10_000 {
             page.line(
@@ -538,6 +526,8 @@ mod tests {
             "%",
             "-1%",
             "101%",
+            "1",
+            "100",
             "10001",
             "0.005%",
             "30 percent",

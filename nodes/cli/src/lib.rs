@@ -79,7 +79,6 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 pub use console::{load as load_console, mount as mount_console};
 pub use embedded::CommandLine;
-use featureops_proto::internal::PRODUCTION;
 use featureops_terminal::failure;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::session::Session;
@@ -443,13 +442,14 @@ async fn dispatch(
             default_timeout,
             ..global.clone()
         })?;
-        if global.environment.is_some() || settings.environment != PRODUCTION {
-            given.warn_of_default_environment(&settings.environment);
-        }
         let session = Session::new(settings)?;
+        if session.settings.is_environment_named {
+            given.check_default_environment(&session)?;
+        }
         Ok(opened.get_or_init(|| session).clone())
     };
 
+    given.check_typed_environment()?;
     given.warn_of_unread_options();
     let outcome = Box::pin(run_command(&global, request, &session)).await;
     if let Some(session) = opened.get() {

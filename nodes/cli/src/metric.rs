@@ -119,6 +119,13 @@ fn kind_text(metric: &v1::Metric) -> String {
     }
 }
 
+fn direction_text(metric: &v1::Metric) -> String {
+    if metric.direction_assumed {
+        return "not chosen".to_owned();
+    }
+    word_of(metric.direction().as_str_name(), "DIRECTION_")
+}
+
 #[derive(Debug, Clone, Copy, ValueEnum)]
 pub enum Direction {
     Higher,
@@ -155,8 +162,8 @@ fn parse_window(text: &str) -> Result<Window, String> {
   featureops metric set week-two --kind retention --event visit --window-start 7d --window 14d
   featureops metric set page-time --update --event page-view
 
---kind, --event, --value, --step, --quantile and --window-start define the whole metric anew, unless you add --update.
-Without any of them, only the given fields of an existing metric change.")]
+--kind, --event, --value, --step, --quantile and --window-start define the whole metric. If that would reset a field of an
+existing metric, add --update to keep the field, or --yes to reset it. Without any of them, only the given fields change.")]
 pub struct SetArgs {
     key: String,
     /// The whole definition as JSON or YAML; `-` reads standard input.
@@ -186,7 +193,7 @@ pub struct SetArgs {
     /// For retention: the time after the first exposure from which events count, such as 7d.
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
     window_start: Option<Duration>,
-    /// Whether higher or lower values are better. If a guardrail's metric has no direction and changes, the experiment waits until you give one [default: higher]
+    /// Whether higher or lower values are better. A guardrail needs this. Other uses take higher as better
     #[arg(long, value_enum)]
     direction: Option<Direction>,
     /// Decimal places kept, 0 to 9 [default: 6].
@@ -349,10 +356,7 @@ async fn list(session: &Session) -> Result<(), Failure> {
             [
                 ("METRIC", Cell::new(key_of(&metric.name))),
                 ("KIND", Cell::new(kind_text(metric))),
-                (
-                    "DIRECTION",
-                    Cell::new(word_of(metric.direction().as_str_name(), "DIRECTION_")),
-                ),
+                ("DIRECTION", Cell::new(direction_text(metric))),
                 (
                     "WINDOW",
                     Cell::new(ratio::window_text(metric, &all.metrics)),
@@ -434,10 +438,7 @@ fn facts(metric: &v1::Metric) -> Vec<(&'static str, String)> {
         ),
         ("parts", parts),
         ("cap", cap_text(metric)),
-        (
-            "direction",
-            word_of(metric.direction().as_str_name(), "DIRECTION_"),
-        ),
+        ("direction", direction_text(metric)),
         ("unit", metric.unit.clone()),
         ("decimals", metric.decimal_scale.unwrap_or(6).to_string()),
         (
@@ -493,10 +494,22 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
             metric
         }
         None => {
-            let metric = definition(&args)?;
+            let mut metric = definition(&args)?;
             if let Some(stored) = present(fetch(session, &args.key).await)? {
-                let reset = reset_fields(&with_kind(args.over(stored)?, args.kind), &metric);
-                warning = reset.map(|reset| format!("warning: this replaces the whole metric, and so resets {reset}; --update changes only what you give"));
+                // Guardrails follow the direction, so it never goes back to a guess.
+                if args.direction.is_none() {
+                    metric.direction = stored.direction;
+                    metric.direction_assumed = stored.direction_assumed;
+                }
+
+                etag.get_or_insert_with(|| stored.etag.clone());
+                let asked = with_kind(args.over(stored)?, args.kind);
+                if let Some(reset) = reset_fields(&asked, &metric) {
+                    let effect = format!(
+                        "this replaces the whole metric, and so resets {reset}; --update changes only what you give"
+                    );
+                    confirm_reset(session, &args.write, &effect)?;
+                }
             }
             metric
         }
@@ -534,17 +547,20 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
                 metric.etag
             ),
         );
-
-        let is_plain =
-            metric.event.is_empty() && metric.filter.is_empty() && metric.value_property.is_empty();
-        if args.kind == Some(Shape::Mean) && is_plain {
-            let key = key_of(&metric.name);
-            let hint = format!(
-                "An event without a value counts as 1. To leave such events out, add --event {key}."
-            );
-            page.line(Tone::Faint, hint);
-        }
     })
+}
+
+/// Says what a write resets without naming it, and fails unless the write is confirmed or a dry run.
+pub(crate) fn confirm_reset(
+    session: &Session,
+    write: &WriteArgs,
+    effect: &str,
+) -> Result<(), Failure> {
+    session::progress(&format!("warning: {effect}"));
+    if write.dry_run {
+        return Ok(());
+    }
+    session.confirm("Replace it?")
 }
 
 fn with_kind(mut metric: v1::Metric, shape: Option<Shape>) -> v1::Metric {

@@ -61,7 +61,7 @@ pub struct RelayArgs {
     /// Browser origin allowed to evaluate flags and send events, e.g. https://shop.example. Repeatable.
     #[arg(long, value_name = "ORIGIN")]
     cors_origin: Vec<String>,
-    /// Set a node's `limits.*`, `log_format`, `log_filter` or `tls.client_ca`; see `featureops serve --help`. Repeatable.
+    /// Set a node's `limits.*`, `log_format`, `log_filter`, `metrics_need_token` or `tls.client_ca`; see `featureops serve --help`. Repeatable.
     #[arg(long = "set", value_name = "NAME=VALUE", value_parser = parse_setting)]
     settings: Vec<(String, String)>,
 }
@@ -74,7 +74,13 @@ fn parse_name(text: &str) -> Result<String, String> {
 
 /// Whether `--set` takes a node's setting.
 fn applies(name: &str) -> bool {
-    name.starts_with("limits.") || ["log_format", "log_filter", "tls.client_ca"].contains(&name)
+    let others = [
+        "log_format",
+        "log_filter",
+        "metrics_need_token",
+        "tls.client_ca",
+    ];
+    name.starts_with("limits.") || others.contains(&name)
 }
 
 /// A warning for each variable that `serve` would read. A relay reads none, because it may share a node's variables.
@@ -97,7 +103,7 @@ fn parse_setting(text: &str) -> Result<(String, String), &'static str> {
     let (name, value) = text
         .split_once('=')
         .filter(|(name, _)| applies(name))
-        .ok_or("a relay takes limits.*, log_format, log_filter and tls.client_ca, as NAME=VALUE")?;
+        .ok_or("a relay takes limits.*, log_format, log_filter, metrics_need_token and tls.client_ca, as NAME=VALUE")?;
     Ok((name.to_owned(), value.to_owned()))
 }
 

@@ -80,7 +80,7 @@ person or an approval, is overdue, or is still running at the time limit.")]
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  featureops rollout start checkout --on-harm undo
+  featureops rollout start checkout
   featureops rollout start checkout --for 'country = \"DE\"' --stages 5,25:2h,100 --guardrail refund
   featureops rollout start checkout --guardrail revenue --stages 5,25,50,100:approve
   featureops rollout start banner --by-time --stage-time 1d
@@ -115,7 +115,7 @@ pub struct StartArgs {
     /// How long the guardrails keep watching at the last stage, before the rollout completes [default: 1h].
     #[arg(long, value_name = "SPAN", value_parser = parse_seconds)]
     watch: Option<u32>,
-    /// What a rollback does: use the kill switch (trip), or return to the share before the rollout (undo) [default: the environment's, or else trip].
+    /// What a rollback does: give users what they had before the rollout (undo), or use the kill switch (trip) [default: the environment's, or else undo].
     #[arg(long, value_name = "WHAT")]
     on_harm: Option<OnHarmArg>,
     /// How long it may wait beyond a stage's time before an incident opens [default: 1d].

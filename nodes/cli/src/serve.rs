@@ -16,10 +16,12 @@ use clap::Args;
 use featureops_cluster::Environment;
 use featureops_cluster::environment::Clock;
 use featureops_core::access::secret::PREFIX;
+use featureops_core::replication::unit_key;
 use featureops_server::config::{FILE_BYTES_MAX, KEYS, NodeConfig};
 use featureops_server::node::Node;
 use featureops_server::observe::telemetry;
 use featureops_server::preflight;
+use featureops_serving::history;
 use featureops_serving::transport::tls::Tls;
 use featureops_serving::transport::tls::peers::PeerTls;
 use featureops_terminal::failure::{Exit, Failure};
@@ -80,8 +82,8 @@ pub struct ServeArgs {
     /// Require client certificates signed by a CA in this PEM file.
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_client_ca: Option<PathBuf>,
-    /// Comma-separated environments that allow evaluation without a token, * or none [default: all for direct
-    /// callers on loopback, otherwise none].
+    /// Comma-separated environments that allow evaluation without a token, * or none [default: none, once a
+    /// token exists].
     #[arg(long, value_name = "ENV,...")]
     anonymous_evaluation: Option<String>,
     /// Create an admin token at startup and write it to admin.token in the data folder.
@@ -153,10 +155,9 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
         config.limits.connections = room;
     }
 
-    let is_new = std::fs::read_dir(&config.data).map_or(true, |mut entries| {
-        entries.all(|entry| entry.is_ok_and(|entry| entry.file_name() == "lost+found"))
-    });
-    let keeps_history = is_new && config.peer_listen.is_none() && config.join.is_empty();
+    // A folder gets its unit key with its cluster. Other files may be left from a start that failed.
+    let creates_cluster = config.join.is_empty() && !config.data.join(unit_key::FILE_NAME).exists();
+    let initial_history = config.initial_history.clone();
     let environment = Environment::production(&config.data);
     let clock = Arc::clone(&environment.clock);
     let data = config.data.display().to_string();
@@ -168,7 +169,7 @@ pub async fn run(file: Option<&Path>, args: ServeArgs) -> Result<(), Failure> {
         () = signals.next() => return Ok(()),
     };
 
-    if keeps_history && let Err(error) = node.enable_history().await {
+    if creates_cluster && let Err(error) = history::begin(node.host(), &initial_history).await {
         tracing::warn!(%error, "the event history is off; turn it on with: featureops history set --on");
     }
     crate::console::mount(&node, console);

@@ -69,6 +69,7 @@ fn waiting(item: &Item) -> Vec<Cell> {
         item::Kind::Experiment => ("waits", "experiment status"),
         item::Kind::WaitingEdit => ("waits", "flag get"),
         item::Kind::LostGuardrails => ("unguarded", "flag get"),
+        item::Kind::History => ("waits", "history status"),
         item::Kind::Removal => ("finished", "stale explain"),
         item::Kind::Change => ("needs approval", "change show"),
         item::Kind::Proposal => ("needs approval", "decision show"),
@@ -105,19 +106,23 @@ fn waiting(item: &Item) -> Vec<Cell> {
     };
 
     let environment = environment_of(&item.name);
-    let command = match item.kind() {
-        item::Kind::Freeze => command.to_owned(),
-        _ => format!("{command} {}", key_of(&item.name)),
+    let (scope, arguments) = match item.kind() {
+        item::Kind::History => ("all", String::new()),
+        item::Kind::Freeze => (environment, format!(" --environment {environment}")),
+        _ => (
+            environment,
+            format!(" {} --environment {environment}", key_of(&item.name)),
+        ),
     };
     [
-        environment,
+        scope,
         what,
         &if detail.is_empty() {
             item.summary.clone()
         } else {
             format!("{} ({detail})", item.summary)
         },
-        &format!("featureops {command} --environment {environment}"),
+        &format!("featureops {command}{arguments}"),
     ]
     .map(Cell::new)
     .into()

@@ -15,12 +15,15 @@ use featureops_proto::v1::token::Role;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, principal_text, verb};
-use featureops_terminal::{session, surroundings};
+use featureops_terminal::surroundings;
 use featureops_text::internal::dependents;
 use featureops_text::span::{moment_text, parse_moment_from, parse_span};
 use prost_types::Timestamp;
 
 use super::listing::{MAX_LISTED, read_pages};
+
+/// As a value of `--in`.
+pub const ALL_ENVIRONMENTS: &str = "*";
 
 #[derive(Debug, Subcommand)]
 pub enum TokenCommand {
@@ -112,7 +115,7 @@ impl RoleName {
   featureops token create anna --role edit --role approve
   featureops token create ben --role view --role edit@staging         # edits staging, and views the rest
   featureops token create shop --role evaluate --role track --in production --expires +90d
-  featureops token create site --role browser --client-flags --in production
+  featureops token create site --role browser --in production           # sees only the flags marked with --client
   featureops token create tuner --role agent --in staging --flags checkout-
   featureops token create node-4 --role join --expires +1h -o json | jq -r .secret > join.token
   featureops token create ci --role edit --in staging -o json | jq -r .secret > ci.token
@@ -131,9 +134,9 @@ pub struct CreateArgs {
         hide_default_value = true
     )]
     flag_prefix: String,
-    /// Restrict a browser token to the flags that are marked with --client.
-    #[arg(long)]
-    client_flags: bool,
+    /// A browser token sees only the flags that are marked with --client. With false, every visitor can read all flags' values [default: true].
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    client_flags: Option<bool>,
     /// Expiry: RFC 3339, Unix seconds or milliseconds, a duration such as 90d, or a time with a zone, as '2027-03-01 09:00 Berlin' [default: never].
     #[arg(long, value_name = "TIME", value_parser = moment)]
     expires: Option<Timestamp>,
@@ -155,19 +158,25 @@ pub struct RightsArgs {
     /// limits edit, approve or operate to the holder's teams, and /all lifts a member's limit. Repeatable.
     #[arg(long = "role", value_name = "ROLE", required = true, value_parser = RoleParser)]
     roles: Vec<ScopedRole>,
-    /// Restrict to this environment. Repeatable [default: all].
+    /// Restrict to this environment, or '*' for all. Repeatable [default: the one that --environment names, or else all].
     #[arg(long = "in", value_name = "ENVIRONMENT")]
     environments: Vec<String>,
 }
 
-impl RightsArgs {
-    fn token(&self, id: &str) -> Result<v1::Token, Failure> {
-        let token = roles::token_with(&self.roles, &self.environments).map_err(Failure::usage)?;
-        Ok(v1::Token {
-            name: name_of(id),
-            ..token
-        })
-    }
+/// A token with these roles. Those without an environment apply in the `named` ones, or in `implied` if none is named.
+fn token_with(
+    given: &[ScopedRole],
+    named: &[String],
+    implied: &[String],
+) -> Result<v1::Token, Failure> {
+    let environments: &[String] = if named.iter().any(|id| id == ALL_ENVIRONMENTS) {
+        &[]
+    } else if named.is_empty() && given.iter().any(|held| held.environment.is_none()) {
+        implied
+    } else {
+        named
+    };
+    roles::token_with(given, environments).map_err(Failure::usage)
 }
 
 #[derive(Debug, Args)]
@@ -175,7 +184,7 @@ impl RightsArgs {
   featureops token update shop --add-role track
   featureops token update on-call --add-role operate/all   # a team's member may then trip every team's flags
 
-A change that widens a scope prints a warning, and asks first at a terminal.")]
+A change that drops a limit to environments or teams asks first at a terminal, and needs --yes in a script.")]
 pub struct UpdateArgs {
     name_or_secret: String,
     /// Add a role, within the token's environments and teams. Repeatable.
@@ -184,10 +193,10 @@ pub struct UpdateArgs {
     /// Remove a role, and keep the others' scopes. Repeatable.
     #[arg(long, value_name = "ROLE", value_parser = RoleParser, hide_possible_values = true, conflicts_with_all = ["roles", "environments"])]
     remove_role: Vec<ScopedRole>,
-    /// Replace all roles and environments; see `token create`. Repeatable.
+    /// Replace all roles; see `token create`. Repeatable.
     #[arg(long = "role", value_name = "ROLE", value_parser = RoleParser, required_unless_present_any = ["add_role", "remove_role"])]
     roles: Vec<ScopedRole>,
-    /// With --role, restrict to this environment. Repeatable [default: all].
+    /// With --role, restrict to this environment, or '*' for all. Repeatable [default: the token's environments].
     #[arg(long = "in", value_name = "ENVIRONMENT")]
     environments: Vec<String>,
     #[command(flatten)]
@@ -261,9 +270,15 @@ fn id_of(token: &v1::Token) -> &str {
 }
 
 pub async fn run(session: &Session, command: TokenCommand) -> Result<(), Failure> {
+    // A new token is limited to the environment that an option, a variable or the configuration file names.
+    let settings = &session.settings;
+    let chosen = settings
+        .is_environment_named
+        .then(|| settings.environment.clone());
+
     match command {
-        TokenCommand::Create(args) => create(session, args).await,
-        TokenCommand::Invite(args) => invite::run(session, args).await,
+        TokenCommand::Create(args) => create(session, args, chosen.as_slice()).await,
+        TokenCommand::Invite(args) => invite::run(session, args, chosen.as_slice()).await,
         TokenCommand::Update(args) => update(session, args).await,
         TokenCommand::Rotate(args) => rotate::run(session, args).await,
         TokenCommand::List => list(session).await,
@@ -316,32 +331,15 @@ async fn update(session: &Session, args: UpdateArgs) -> Result<(), Failure> {
         .read(v1::GetTokenRequest { name: name.clone() })
         .await?;
     let after = if args.roles.is_empty() {
-        roles::changed(&before, &args.add_role, &args.remove_role)
+        roles::changed(&before, &args.add_role, &args.remove_role).map_err(Failure::usage)?
     } else {
-        roles::token_with(&args.roles, &args.environments)
+        let given = roles::replacing(&before, &args.roles);
+        token_with(&given, &args.environments, &before.environments)?
     };
-
-    let after = v1::Token {
-        name,
-        ..after.map_err(Failure::usage)?
-    };
-
-    if let Some(warning) = roles::widening_warning(&before, &after) {
-        let hint = if args.roles.is_empty() {
-            ""
-        } else {
-            "; --add-role and --remove-role keep the scopes"
-        };
-
-        session::progress(&format!("warning: {warning}{hint}"));
-        if !args.write.dry_run && !crate::ask::agrees_or_is_absent("Widen it?") {
-            return Err(Failure::refused("the token was not changed"));
-        }
-    }
 
     let token = writer
         .write(v1::UpdateTokenRequest {
-            token: Some(after),
+            token: Some(v1::Token { name, ..after }),
             ..Default::default()
         })
         .await?;
@@ -355,34 +353,40 @@ async fn update(session: &Session, args: UpdateArgs) -> Result<(), Failure> {
     })
 }
 
-async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
+async fn create(session: &Session, args: CreateArgs, chosen: &[String]) -> Result<(), Failure> {
     let writer = session.writer(&args.write)?;
+    let rights = token_with(&args.rights.roles, &args.rights.environments, chosen)?;
+
+    // A node may refuse these roles only because of a limit that nobody typed.
+    let is_limit_implied = args.rights.environments.is_empty() && !chosen.is_empty();
+    let may_need_all = rights
+        .roles()
+        .any(|role| matches!(role, Role::Admin | Role::Backup | Role::Join));
+    let explained = |failure: Failure| {
+        if !(is_limit_implied && may_need_all) {
+            return failure;
+        }
+        failure.note(format!(
+            "the token was to be limited to {}, where you work; for all environments, add --in '*'",
+            chosen.join(", ")
+        ))
+    };
+
     let request = v1::CreateTokenRequest {
         token: Some(v1::Token {
+            name: name_of(&args.id),
             flag_prefix: args.flag_prefix,
-            client_flags_only: args.client_flags,
+            client_flags_only: args.client_flags == Some(true),
             expire_time: args.expires,
             description: args.note,
-            ..args.rights.token(&args.id)?
+            ..rights
         }),
+        sees_all_flags: args.client_flags == Some(false),
         ..Default::default()
     };
 
-    let answer = writer.write(request).await?;
+    let answer = writer.write(request).await.map_err(explained)?;
     let token = answer.token.clone().unwrap_or_default();
-    if token.roles().any(|role| role == Role::Browser)
-        && !token.client_flags_only
-        && token.flag_prefix.is_empty()
-    {
-        session::progress(
-            "warning: every visitor can read the values of all flags with this token, backend flags too; create it with \
-             --client-flags, and mark flags with 'flag set KEY --update --client'",
-        );
-    }
-
-    for warning in &answer.warnings {
-        session::progress(&format!("warning: {warning}"));
-    }
     session.show(&answer, |page| {
         let verb = verb(args.write.dry_run, "created", "would create");
         page.line(Tone::Good, format!("{verb} {}: {}", id_of(&token), what(&token)));

@@ -9,7 +9,7 @@ use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Options, Table};
 use featureops_proto::internal::names;
 use featureops_proto::v1;
-use featureops_terminal::failure::Failure;
+use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::Tone;
 use featureops_terminal::session::{Session, WriteArgs, print, progress, verb};
 use featureops_terminal::settings::Output;
@@ -19,13 +19,13 @@ use serde_json::json;
 
 #[derive(Debug, Subcommand)]
 pub enum UnitCommand {
-    /// Erase users from experiments, samples, segment lists and the event history. Requires a human caller.
+    /// Erase users from experiments, samples, segment lists, overrides, conditions and the event history, in every environment. Requires a human caller.
     #[command(
         after_help = "Deletes the user's exposures, metric values and pending events, and removes its contribution to experiment results. The audit log records the erasure but not the key. A new exposure enrolls the user again, so stop sending its events first.
 
 Examples:
   featureops unit erase --key user-17 --dry-run
-  featureops unit erase --key user-17 --all-environments
+  featureops unit erase --key user-17 --environment staging --all-environments=false
   featureops unit erase --file requests.csv --column user_id"
     )]
     Erase {
@@ -41,9 +41,9 @@ Examples:
         /// The key is a value of this attribute, which an experiment is randomized by.
         #[arg(long)]
         attribute: Option<String>,
-        /// Erase it in every environment.
-        #[arg(long)]
-        all_environments: bool,
+        /// Erase it in every environment. With false, only in the one that --environment names [default: true].
+        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+        all_environments: Option<bool>,
         #[command(flatten)]
         write: WriteArgs,
         #[command(flatten)]
@@ -87,7 +87,7 @@ pub async fn run(session: &Session, command: UnitCommand) -> Result<(), Failure>
                 session,
                 keys,
                 attribute.unwrap_or_default(),
-                all_environments,
+                all_environments.unwrap_or(true),
                 write,
             )
             .await
@@ -182,6 +182,8 @@ fn add(sum: &mut v1::EraseUnitResponse, one: v1::EraseUnitResponse) {
     sum.sampled += one.sampled;
     sum.waiting += one.waiting;
     sum.segments += one.segments;
+    sum.definitions += one.definitions;
+    sum.change_requests += one.change_requests;
     sum.position = one.position;
     sum.history = one.history;
     for line in one.stays_until {
@@ -251,10 +253,15 @@ async fn erase(
                     );
                 }
 
+                if all_environments && failure.exit == Exit::NotPermitted {
+                    return failure
+                        .note("with rights in only one environment, add --all-environments=false");
+                }
                 failure
             })?;
 
-        found += u64::from(one.experiments + one.waiting + one.segments > 0);
+        let namings = one.definitions + one.change_requests;
+        found += u64::from(one.experiments + one.waiting + one.segments + namings > 0);
         add(&mut erased, one);
     }
 
@@ -286,12 +293,14 @@ async fn erase(
             ("sampled", some(erased.sampled)),
             ("pending events", some(erased.waiting)),
             ("segments", some(erased.segments)),
+            ("definitions", some(erased.definitions)),
+            ("change requests", some(erased.change_requests)),
             ("event history", if erased.history { "hidden from queries at once, then removed from the files" } else { "" }.to_owned()),
         ]);
 
         page.heading("Not erased");
         if let Some(only) = parent.strip_prefix(names::ENVIRONMENTS).filter(|environment| *environment != "-") {
-            page.line(Tone::Warn, format!("- only {only} was searched; add --all-environments for the others"));
+            page.line(Tone::Warn, format!("- only {only} was searched, because of --all-environments=false"));
         }
         for stays in &erased.stays_until {
             page.line(Tone::Plain, format!("- {stays}"));

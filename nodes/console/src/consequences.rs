@@ -7,7 +7,7 @@ use std::sync::{Mutex, PoisonError};
 
 use featureops_proto::v1::Consequences;
 use featureops_text::internal::consequences::{
-    CONFIRM_ANY, CONFIRM_DESTRUCTIVE, METADATA, warnings,
+    CONFIRM_ANY, CONFIRM_DESTRUCTIVE, CONFIRM_YES, METADATA, warnings,
 };
 use maud::{Html, html};
 use prost::Message as _;
@@ -79,8 +79,8 @@ pub fn reversible_shown() -> Html {
     hidden(FIELD, REVERSIBLE)
 }
 
-/// The consequences for which the node is to refuse this form's writes. `None` if the user has seen them.
-pub fn to_confirm(cx: &Context) -> Option<&'static str> {
+/// The consequences for which the node is to refuse this form's writes. If the user has seen them, the form confirms them.
+pub fn to_confirm(cx: &Context) -> &'static str {
     let has = |field: &str| !cx.form.raw(field).is_empty();
 
     // A review comes before its times are entered, so it cannot know of a freeze that holds them.
@@ -91,10 +91,10 @@ pub fn to_confirm(cx: &Context) -> Option<&'static str> {
         cx.segment(0) == "changes" && cx.action() == "approve" && cx.back.is_empty();
 
     match cx.form.raw(FIELD) {
-        ALL => None,
-        _ if is_reviewed || approves_review || has("plan") => None,
-        REVERSIBLE => Some(CONFIRM_DESTRUCTIVE),
-        _ => Some(CONFIRM_ANY),
+        ALL => CONFIRM_YES,
+        _ if is_reviewed || approves_review || has("plan") => CONFIRM_YES,
+        REVERSIBLE => CONFIRM_DESTRUCTIVE,
+        _ => CONFIRM_ANY,
     }
 }
 

@@ -158,7 +158,7 @@ impl Context {
         .concat();
         request.set_request_id(fingerprint(&content));
 
-        let confirm = consequences::to_confirm(self);
+        let confirm = Some(consequences::to_confirm(self));
         let answer = Box::pin(self.api.write(method, request, confirm)).await;
         if let Some(found) = answer.as_ref().err().and_then(consequences::of_refusal) {
             self.unconfirmed.get_or_init(|| found);

@@ -1,4 +1,6 @@
 //! Carries what a request's writes disturbed to its response, past handlers that return only a resource.
+//!
+//! It also reads whether a request confirms its consequences. [`Purposes`] says which of them need that.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -7,9 +9,9 @@ use std::sync::Arc;
 use featureops_proto::log::entry::Command;
 use featureops_proto::unix_ms;
 use featureops_state::State;
-use featureops_state::consequences::{Finding, Findings, Kind};
+use featureops_state::consequences::{Finding, Findings, Kind, Purposes};
 use featureops_text::internal::consequences::{
-    CONFIRM, CONFIRM_ANY, CONFIRM_DESTRUCTIVE, UNCONFIRMED,
+    CONFIRM, CONFIRM_ANY, CONFIRM_DESTRUCTIVE, CONFIRM_YES, UNCONFIRMED,
 };
 use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
@@ -21,12 +23,27 @@ use crate::targeting::timeline::{Step, Timeline};
 
 tokio::task_local! {
     static FOUND: RefCell<Findings>;
+    static FORESEEN: RefCell<Findings>;
 }
 
 /// Runs a request's handler, and returns the findings of its writes and dry runs too.
 pub async fn collect<T>(handler: impl Future<Output = T>) -> (T, Findings) {
     let run = async { (handler.await, FOUND.with(RefCell::take)) };
+    let run = FORESEEN.scope(RefCell::default(), run);
     FOUND.scope(RefCell::default(), run).await
+}
+
+/// Adds findings that only a handler can work out to those of its next write.
+pub fn foresee(findings: impl IntoIterator<Item = Finding>) {
+    let more = Findings {
+        items: findings.into_iter().collect(),
+        ..Findings::default()
+    };
+    let _ = FORESEEN.try_with(|foreseen| add(&mut foreseen.borrow_mut(), more));
+}
+
+pub(crate) fn take_foreseen() -> Findings {
+    FORESEEN.try_with(RefCell::take).unwrap_or_default()
 }
 
 /// Adds findings to the response of the request in hand, if there is one.
@@ -48,6 +65,10 @@ pub fn add(all: &mut Findings, more: Findings) {
             all.items.push(finding);
         }
     }
+
+    // An answer has no room for all of them.
+    all.items
+        .sort_by_key(|finding| !finding.kind.is_destructive());
 }
 
 /// Findings outside the caller's scope are only counted.
@@ -145,48 +166,75 @@ fn timeline(state: &State, environment: &str, flag: &str) -> Option<Timeline> {
     Some(timeline)
 }
 
-/// The findings about which a caller wants to ask a person before the write.
+/// The findings for which a request wants its write refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Confirmation {
+pub enum Confirmation {
+    /// None, because it has confirmed them.
+    Given,
+    /// Those that need confirmation. This is the default.
+    Required,
+    /// Also the destructive ones that the write is for, so that the caller can ask a person.
     Destructive,
     Any,
 }
 
 impl Confirmation {
-    /// A kill switch and the revocation of a token never wait for an answer.
-    pub fn of(metadata: &MetadataMap, command: &Command) -> Result<Option<Self>, Status> {
+    /// Reads a request's header.
+    ///
+    /// # Errors
+    /// Its value is not known.
+    pub fn of(metadata: &MetadataMap) -> Result<Self, Status> {
         let Some(value) = metadata.get(CONFIRM) else {
-            return Ok(None);
+            return Ok(Self::Required);
         };
-        if matches!(
-            command,
-            Command::TripFlag(_) | Command::RevokeToken(_) | Command::RevokeLastToken(_)
-        ) {
-            return Ok(None);
-        }
-
         match value.to_str().unwrap_or_default() {
-            CONFIRM_DESTRUCTIVE => Ok(Some(Self::Destructive)),
-            CONFIRM_ANY => Ok(Some(Self::Any)),
+            CONFIRM_YES => Ok(Self::Given),
+            CONFIRM_DESTRUCTIVE => Ok(Self::Destructive),
+            CONFIRM_ANY => Ok(Self::Any),
             other => {
-                let hint = format!("must be {CONFIRM_DESTRUCTIVE} or {CONFIRM_ANY}");
+                let hint = format!("must be {CONFIRM_YES}, {CONFIRM_DESTRUCTIVE} or {CONFIRM_ANY}");
                 Err(refusal::invalid(CONFIRM, other, hint))
             }
         }
     }
 
-    pub fn is_needed(self, findings: &Findings) -> bool {
-        let asks = |finding: &Finding| self == Self::Any || finding.kind.is_destructive();
-        findings.items.iter().any(asks)
+    /// A kill switch and the revocation of a token never wait for an answer, whatever the header says.
+    pub(crate) fn for_command(metadata: &MetadataMap, command: &Command) -> Result<Self, Status> {
+        match command {
+            Command::TripFlag(_) | Command::RevokeToken(_) | Command::RevokeLastToken(_) => {
+                Ok(Self::Given)
+            }
+            _ => Self::of(metadata),
+        }
+    }
+
+    pub(crate) fn refuses(self, purposes: &Purposes, findings: &Findings) -> bool {
+        findings.items.iter().any(|finding| match self {
+            Self::Given => false,
+            Self::Required => purposes.need_confirmation(finding),
+            Self::Destructive => finding.kind.is_destructive(),
+            Self::Any => true,
+        })
+    }
+
+    /// No purpose excuses what a handler has foreseen, except that a copy which only lowers exposure needs no limit.
+    pub(crate) fn refuses_foreseen(self, purposes: &Purposes, foreseen: &Findings) -> bool {
+        foreseen.items.iter().any(|finding| match finding.kind {
+            Kind::LeftBehind { .. } if self == Self::Required => {
+                purposes.need_confirmation(finding)
+            }
+            _ => finding.kind.is_destructive(),
+        })
     }
 }
 
-/// The refusal of a write that a person has yet to confirm.
-pub(crate) fn unconfirmed() -> Status {
+/// The refusal of a write that has yet to be confirmed. Report its findings first.
+#[must_use]
+pub fn unconfirmed() -> Status {
     Status::with_error_details(
         Code::FailedPrecondition,
         format!(
-            "this write has consequences, and nothing was written; to go ahead, send it without {CONFIRM}"
+            "this write has consequences, and nothing was written; to go ahead, send it with the header {CONFIRM}: {CONFIRM_YES}"
         ),
         ErrorDetails::with_error_info(UNCONFIRMED, refusal::DOMAIN, []),
     )

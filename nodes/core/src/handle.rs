@@ -10,7 +10,7 @@ use featureops_proto::ErrorCode;
 use featureops_proto::log::{self, BatchReply, CompiledAgainst, Done, Entry, Reply, entry, reply};
 use featureops_proto::v1::Principal;
 use featureops_state::State;
-use featureops_state::consequences::Findings;
+use featureops_state::consequences::{Findings, Purposes, may_archive};
 use prost::Message as _;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tonic::Status;
@@ -189,18 +189,36 @@ impl Core {
     ) -> Result<T, Status> {
         let validate_only = write.validate_only;
         let grant = write.from.grant.as_ref();
-        let confirmation = Confirmation::of(&write.from.metadata, &write.command)?;
+        let confirmation = Confirmation::for_command(&write.from.metadata, &write.command)?;
         let entry = self.entry_for(write, compiled_against)?;
+        let foreseen = consequences::take_foreseen();
+        if entry.command.iter().any(may_archive) {
+            Box::pin(crate::usage::flush(self)).await;
+        }
+
+        if let Some(command) = &entry.command {
+            self.replica
+                .read(|state| crate::directions::check(state, command))?;
+        }
         let schedules = self
             .replica
             .read(|state| ViableSchedules::of(state, entry.command.as_slice()));
         let unknown = crate::names::unknown_in(self, entry.command.as_slice(), grant).await;
 
+        // A change request has what was foreseen in its review.
+        let has_review = matches!(entry.command, Some(entry::Command::SubmitChange(_)));
+        let report = |findings: Findings| {
+            consequences::report(findings, grant);
+            if !has_review {
+                consequences::report(foreseen.clone(), grant);
+            }
+            consequences::report(unknown.clone(), None);
+        };
+
         if validate_only {
             let (state, done) = self.rehearse(entry).await?;
             if done.is_ok() {
-                consequences::report(findings_at(&state, state.position(), &schedules), grant);
-                consequences::report(unknown, None);
+                report(findings_at(&state, state.position(), &schedules));
             }
 
             let answer = done.and_then(|done| read(&state, &done).ok_or_else(|| vanished(&done)));
@@ -208,8 +226,11 @@ impl Core {
             return answer;
         }
 
-        if let Some(confirmation) = confirmation {
-            Box::pin(self.hold_back(&entry, confirmation, &schedules, &unknown, grant)).await?;
+        let unconfirmed = self.unconfirmed(&entry, confirmation, &schedules, &unknown, &foreseen);
+        if let Some(findings) = Box::pin(unconfirmed).await? {
+            consequences::report(foreseen.clone(), grant);
+            report(findings);
+            return Err(consequences::unconfirmed());
         }
 
         let (position, done) = self.propose(&entry).await?;
@@ -226,40 +247,49 @@ impl Core {
         let (answer, findings) =
             seen.ok_or_else(|| Failure::Unseen(request::position(position)))?;
 
-        consequences::report(findings, grant);
-        consequences::report(unknown, None);
+        report(findings);
         answer.ok_or_else(|| vanished(&done))
     }
 
-    /// Refuses a write whose dry run has findings about which its caller wants to ask a person.
-    async fn hold_back(
+    /// The findings of a write's dry run, if it must be refused for lack of confirmation.
+    async fn unconfirmed(
         &self,
         entry: &Entry,
         confirmation: Confirmation,
         schedules: &ViableSchedules,
         unknown: &Findings,
-        grant: Option<&Arc<Grant>>,
-    ) -> Result<(), Status> {
-        let asks_about_names = confirmation.is_needed(unknown);
-        let is_open = self.replica.read(|state| {
-            (asks_about_names || can_disturb(state, entry))
-                && !state.was_done(&entry.encode_to_vec())
+        foreseen: &Findings,
+    ) -> Result<Option<Findings>, Status> {
+        let Some(command) = &entry.command else {
+            return Ok(None);
+        };
+        if confirmation == Confirmation::Given {
+            return Ok(None);
+        }
+
+        let purposes = self.replica.read(|state| Purposes::of(state, command));
+        let is_known = confirmation.refuses(&purposes, unknown)
+            || confirmation.refuses_foreseen(&purposes, foreseen);
+
+        // A dry run copies the state, which an ordinary write must not pay for.
+        let needs_dry_run = self.replica.read(|state| {
+            let is_possible = match confirmation {
+                Confirmation::Required => purposes.may_need_confirmation(state, command),
+                _ => state.can_disturb(command),
+            };
+            (is_known || is_possible) && !state.was_done(&entry.encode_to_vec())
         });
-        if !is_open {
-            return Ok(());
+        if !needs_dry_run {
+            return Ok(None);
         }
 
         // If the write is refused, the log says so, and the audit log records it.
         let (state, done) = self.rehearse(entry.clone()).await?;
         let findings = findings_at(&state, state.position(), schedules);
         self.discard(state).await?;
-        if done.is_err() || !(asks_about_names || confirmation.is_needed(&findings)) {
-            return Ok(());
-        }
 
-        consequences::report(findings, grant);
-        consequences::report(unknown.clone(), None);
-        Err(consequences::unconfirmed())
+        let is_refused = done.is_ok() && (is_known || confirmation.refuses(&purposes, &findings));
+        Ok(is_refused.then_some(findings))
     }
 
     /// The log entry of a write, if the node takes writes now.

@@ -7,6 +7,7 @@ pub mod capture;
 mod concurrent;
 pub mod consequences;
 pub mod definition;
+pub mod directions;
 pub mod draining;
 pub mod gather;
 mod handle;

@@ -10,6 +10,7 @@ use featureops_cluster::environment::BoxFuture;
 use featureops_evaluation::{Bound, TARGETING_KEY_ATTRIBUTE};
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::internal::flag::split_attributes;
+use featureops_proto::internal::names::EVERY_ENVIRONMENT;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{Entry, PutRecord};
 use featureops_proto::v1::{self, Condition, GuardRule, SeenAttribute, metric, schedule};
@@ -113,9 +114,19 @@ pub async fn check_attribute(core: &Core, parent: &str, name: &str) {
         return;
     }
 
-    let gathered = gather(core, Question::names(environment_of(parent)), Wait::Brief).await;
-    let sent = gathered.attributes().sent;
-    let known = sent.into_iter().map(|seen| seen.name).collect();
+    let environments = if parent == EVERY_ENVIRONMENT {
+        core.replica
+            .read(|state| state.environments_after("", usize::MAX))
+    } else {
+        vec![environment_of(parent).to_owned()]
+    };
+
+    let mut known = BTreeSet::new();
+    for environment in &environments {
+        let gathered = gather(core, Question::names(environment), Wait::Brief).await;
+        known.extend(gathered.attributes().sent.into_iter().map(|seen| seen.name));
+    }
+
     let mut check = Check::new(core, None);
     check.compare(parent, NameKind::Attribute, name, &known, false);
     consequences::report(check.findings, None);
@@ -159,12 +170,12 @@ fn steps_of(command: &Command) -> Vec<Command> {
 }
 
 /// Empty for a resource of the whole cluster.
-fn environment_of(resource: &str) -> &str {
+pub(crate) fn environment_of(resource: &str) -> &str {
     let rest = resource.strip_prefix("environments/").unwrap_or_default();
     rest.split('/').next().unwrap_or_default()
 }
 
-fn record_of<R: Resource>(put: &PutRecord) -> Option<R> {
+pub(crate) fn record_of<R: Resource>(put: &PutRecord) -> Option<R> {
     let collection = put.name.rsplit('/').nth(1)?;
     (collection == R::COLLECTION).then(|| R::decode(put.value.as_slice()).ok())?
 }

@@ -37,6 +37,8 @@ pub struct Options {
     pub expected: Vec<String>,
     /// Read only the expected columns. The cells of all others are absent.
     pub only_expected: bool,
+    /// With `only_expected`, also read the first of these columns that the table has. JSON has no header, so each is read.
+    pub first_of: &'static [&'static str],
     /// Columns that are used only as numbers, so that Parquet need not format them as text.
     pub numeric: Vec<String>,
     /// Compute [`crate::Table::digest`].

@@ -159,6 +159,11 @@ impl Table {
         ))
     }
 
+    /// The rows of the present batch.
+    pub fn rows(&self) -> impl Iterator<Item = Row<'_>> {
+        (0..self.batch.lines.len()).map(|index| self.row(index))
+    }
+
     pub(crate) fn row(&self, index: usize) -> Row<'_> {
         Row { table: self, index }
     }

@@ -1,4 +1,4 @@
-# Copy to .github/workflows/flags.yml. The files in flags/ must say `drift: keep`, or --prune archives every other flag.
+# Copy to .github/workflows/flags.yml.
 #
 # Every writer of a repository can read its secrets from a branch. So create the environment `flags`, limit it to main, and store
 # FEATUREOPS_EDIT_TOKEN only there. Give it runners of its own: a group `flags-apply` that only this workflow on main may use.
@@ -103,7 +103,7 @@ jobs:
           # The job fails while a merged edit waits for a rollout or an experiment, because users do not have it yet.
           # A conflict in staging must not stop a switch-off in production.
           for environment in staging production; do
-            featureops --environment "$environment" apply flags --prune --tripped --fail-on-held \
+            featureops --environment "$environment" apply flags --prune --tripped \
               --reason "Commit $(git rev-parse --short HEAD)" || failed=1
           done
           exit "$failed"

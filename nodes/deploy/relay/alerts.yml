@@ -1,5 +1,5 @@
 # Prometheus alert rules for relays. Load them into the Prometheus that scrapes the relays, which may be in another region.
-# As on a node, /metrics needs a token with the role view beyond loopback.
+# As on a node, /metrics needs a token with the role view.
 groups:
   - name: featureops-relay
     rules:

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::log::event_log::Source;
 use featureops_proto::v1::condition::Operator;
-use featureops_proto::v1::metric::Kind as MetricKind;
+use featureops_proto::v1::metric::{Direction, Kind as MetricKind};
 use featureops_proto::v1::{Condition, Metric};
 use prost_types::value::Kind;
 use prost_types::{ListValue, Value};
@@ -251,6 +250,7 @@ pub struct EventReader {
     filter: Filter,
     value_property: String,
     has_definition: bool,
+    counts_failures: bool,
 }
 
 impl EventReader {
@@ -270,6 +270,7 @@ impl EventReader {
             filter: Filter::new(&[&metric.filter, more].concat(), "filter")?,
             value_property: metric.value_property.clone(),
             has_definition: metric.has_definition(),
+            counts_failures: metric.direction() == Direction::LowerIsBetter,
         })
     }
 
@@ -279,23 +280,36 @@ impl EventReader {
         self.filter.names().chain(value)
     }
 
-    /// Whether an event from the API counts with its own value, whatever its properties are.
+    /// Whether an event counts with its own value, whatever its properties are.
     #[must_use]
     pub fn is_plain(&self) -> bool {
         !self.has_definition
     }
 
-    /// Whether an event converts whatever its value.
+    /// Whether an event converts whatever its value. A free order is an order, but a failure's 0 reports a success.
     #[doc(hidden)]
     #[must_use]
     pub fn counts_any_event(&self) -> bool {
-        self.kind == MetricKind::Proportion && self.value_property.is_empty()
+        self.kind == MetricKind::Proportion
+            && self.has_definition
+            && self.value_property.is_empty()
+            && !self.counts_failures
     }
 
+    /// The result does not depend on how the event arrived.
     #[must_use]
-    pub fn read(
+    pub fn read(&self, event_value: Option<f64>, properties: Properties<'_, '_>) -> Reading {
+        match self.read_by_value(event_value, properties) {
+            Reading::Value(_) if self.counts_any_event() => Reading::Value(1.0),
+            reading => reading,
+        }
+    }
+
+    /// As [`Self::read`] if lower is better, so that the value 0 never converts.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn read_by_value(
         &self,
-        source: Source,
         event_value: Option<f64>,
         properties: Properties<'_, '_>,
     ) -> Reading {
@@ -310,12 +324,10 @@ impl EventReader {
         let converts = |value: f64| f64::from(u8::from(value != 0.0));
         let read = match self.kind {
             MetricKind::Count => Some(1.0),
-            MetricKind::Proportion if !self.value_property.is_empty() => value.map(converts),
-            // A free order is an order.
-            MetricKind::Proportion if self.has_definition || source == Source::Segment => Some(1.0),
-            MetricKind::Proportion => Some(value.map_or(1.0, converts)),
-            // The API has always documented this default.
-            _ if !self.has_definition && source == Source::Api => value.or(Some(1.0)),
+            MetricKind::Proportion if self.value_property.is_empty() => {
+                Some(value.map_or(1.0, converts))
+            }
+            MetricKind::Proportion => value.map(converts),
             _ => value,
         };
 
@@ -329,46 +341,34 @@ mod tests {
 
     use super::*;
 
-    fn read(
-        metric: &Metric,
-        source: Source,
-        event_value: Option<f64>,
-        fields: &[(&str, Value)],
-    ) -> Reading {
+    fn read(metric: &Metric, event_value: Option<f64>, fields: &[(&str, Value)]) -> Reading {
         let fields: BTreeMap<_, _> = fields
             .iter()
             .map(|(name, value)| ((*name).to_owned(), value.clone()))
             .collect();
         EventReader::new(metric)
             .unwrap()
-            .read(source, event_value, &|name| nested(&fields, name))
+            .read(event_value, &|name| nested(&fields, name))
     }
 
     #[test]
-    fn a_missing_value_is_one_only_for_a_plain_metric_from_the_api() {
+    fn a_mean_leaves_out_an_event_without_a_value() {
         let plain = Metric {
             kind: MetricKind::Mean.into(),
             ..Metric::default()
         };
 
-        assert_eq!(read(&plain, Source::Api, None, &[]), Reading::Value(1.0));
-        assert_eq!(
-            read(&plain, Source::Kafka, None, &[]),
-            Reading::MissingValue
-        );
+        assert_eq!(read(&plain, None, &[]), Reading::MissingValue);
 
         let total = Metric {
             value_property: "cart.total".into(),
             ..plain
         };
 
-        assert_eq!(
-            read(&total, Source::Api, Some(3.0), &[]),
-            Reading::MissingValue
-        );
+        assert_eq!(read(&total, Some(3.0), &[]), Reading::MissingValue);
 
         assert_eq!(
-            read(&total, Source::Api, None, &[("cart.total", "n/a".into())]),
+            read(&total, None, &[("cart.total", "n/a".into())]),
             Reading::MissingValue
         );
 
@@ -376,7 +376,7 @@ mod tests {
             fields: [("total".to_owned(), "27.5".into())].into(),
         });
         assert_eq!(
-            read(&total, Source::Api, None, &[("cart", cart.into())]),
+            read(&total, None, &[("cart", cart.into())]),
             Reading::Value(27.5)
         );
     }
@@ -476,15 +476,7 @@ mod tests {
             ..Metric::default()
         };
 
-        assert_eq!(
-            read(&plain, Source::Api, Some(0.0), &[]),
-            Reading::Value(0.0)
-        );
-
-        assert_eq!(
-            read(&plain, Source::Segment, Some(0.0), &[]),
-            Reading::Value(1.0)
-        );
+        assert_eq!(read(&plain, Some(0.0), &[]), Reading::Value(0.0));
 
         let small = Condition {
             attribute: VALUE.into(),
@@ -498,14 +490,15 @@ mod tests {
             ..plain
         };
 
-        assert_eq!(
-            read(&defined, Source::Api, Some(0.0), &[]),
-            Reading::Value(1.0)
-        );
+        assert_eq!(read(&defined, Some(0.0), &[]), Reading::Value(1.0));
 
-        assert_eq!(
-            read(&defined, Source::Api, Some(9.0), &[]),
-            Reading::Filtered
-        );
+        assert_eq!(read(&defined, Some(9.0), &[]), Reading::Filtered);
+
+        let failures = Metric {
+            direction: Direction::LowerIsBetter.into(),
+            ..defined
+        };
+        assert_eq!(read(&failures, Some(0.0), &[]), Reading::Value(0.0));
+        assert_eq!(read(&failures, Some(2.0), &[]), Reading::Value(1.0));
     }
 }

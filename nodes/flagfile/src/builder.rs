@@ -78,6 +78,10 @@ pub(crate) struct Remark {
     pub is_of_logic: bool,
 }
 
+/// The remark on a split, because JsonLogic cannot hash as a vendor does.
+pub(crate) const OTHER_BUCKETS: &str =
+    "percentages are kept, but users fall into different buckets";
+
 pub(crate) struct Converted {
     pub key: String,
     /// A flagd entry without targeting or a default.
@@ -479,7 +483,7 @@ impl Builder {
         if shares.len() < 2 {
             return shares.pop().map_or(Value::Null, |(result, _)| result);
         }
-        self.note_of_logic("percentages are kept, but users fall into different buckets");
+        self.note_of_logic(OTHER_BUCKETS);
         let total: f64 = shares.iter().map(|(_, weight)| weight).sum();
         let mut arguments = vec![json!({"cat": [format!("{seed}:"), by]})];
         arguments.extend(

@@ -3,19 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::{check, flagd};
+use featureops_proto::internal::flag::variant_meaning_off;
 use featureops_proto::internal::names;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Environment, Flag, ImportFlagsRequest};
 use featureops_proto::{Collection, id_of};
 use serde_json::{Value, json};
 
-use crate::builder::{Builder, Converted};
+use crate::builder::{Builder, Converted, OTHER_BUCKETS};
 use crate::fields::{Fields, entries};
 use crate::segments::{self, Groups};
 use crate::{FlagFile, Note, Result, rules};
-
-/// The path of the note that an export is from another environment than its target.
-pub const ENVIRONMENT_NOTE: &str = "environment";
 
 /// Where a file is imported, and how.
 #[derive(Debug, Default)]
@@ -81,12 +79,17 @@ pub struct Import {
     /// The first `notes` are about this many segments that are not imported.
     pub skipped_segment_count: usize,
     pub without_safe: Vec<String>,
+    /// The keys of the flags that become JsonLogic, and whose percentages therefore select other users than at the vendor.
+    pub redrawn: Vec<String>,
+    /// The environment that the export is from, if nobody selected it and it is neither the target nor production. Its flags
+    /// may be on only for tests, so the import must stop.
+    pub other_environment: Option<String>,
     /// Some flag keeps the form of an earlier import, which [`Target::convert`] would change.
     pub keeps_earlier_form: bool,
 }
 
 /// Reads an entry of a flagd document as the server would.
-fn flag_of(key: &str, entry: &Value, environment: &str) -> Result<Flag> {
+pub(crate) fn flag_of(key: &str, entry: &Value, environment: &str) -> Result<Flag> {
     let read = flagd::import(
         &json!({"flags": {key: entry}}).to_string(),
         environment,
@@ -270,6 +273,15 @@ fn native_flags<'b>(
         .collect()
 }
 
+/// Whether a flag's users change their variants if it becomes JsonLogic. One that is JsonLogic here already keeps them.
+fn is_redrawn(converted: &Converted, target: &Target<'_>) -> bool {
+    let is_logic_here = target.live.iter().any(|flag| {
+        id_of(&flag.name, Collection::Flags) == converted.key && !flag.targeting.is_empty()
+    });
+    let mut remarks = converted.notes.iter();
+    !is_logic_here && remarks.any(|remark| remark.text == OTHER_BUCKETS)
+}
+
 fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
     let mut flags = native_flags(out, target, import);
     skip_dependants(&mut flags);
@@ -310,6 +322,9 @@ fn of_vendor(out: &Builder, target: &Target<'_>, import: &mut Import) -> Value {
                 );
             }
             (Err(reason), Ok(entry)) => {
+                if is_redrawn(converted, target) {
+                    import.redrawn.push(converted.key.clone());
+                }
                 document.insert(converted.key.clone(), entry.clone());
                 import
                     .notes
@@ -473,9 +488,10 @@ pub fn prepare(text: &str, select: Option<&str>, target: &Target<'_>) -> Result<
 
         flag.safe_variant = names.find(|name| flag.variants.contains_key(name));
         import.flag_count += usize::from(converted.is_some());
-        import
-            .without_safe
-            .extend((flag.safe_variant.is_none() && converted.is_some()).then_some(key));
+        if converted.is_some() && flag.safe_variant.is_none() && variant_meaning_off(flag).is_none()
+        {
+            import.without_safe.push(key);
+        }
     }
 
     import.notes.extend(file.notes);
@@ -493,13 +509,7 @@ fn add_rest(out: &Builder, select: Option<&str>, target: &Target<'_>, import: &m
     import.notes.extend(out.unread.iter().cloned());
     let exported = &out.environment;
     if select.is_none() && is_other_environment(exported, target.environment) {
-        import.notes.push(Note {
-            path: ENVIRONMENT_NOTE.to_owned(),
-            message: format!(
-                "the file is from '{exported}', but goes into {}; choose another environment, or confirm it by selecting '{exported}' in the file",
-                target.environment
-            ),
-        });
+        import.other_environment = Some(exported.clone());
     }
 
     segments::add_unused(out, target.environment, import);
@@ -511,6 +521,7 @@ fn add_rest(out: &Builder, select: Option<&str>, target: &Target<'_>, import: &m
 }
 
 /// `Production` and `prod` mean the same, and `default` is Unleash's name for having no environments.
+/// What production serves is fit for every environment.
 fn is_other_environment(exported: &str, target: &str) -> bool {
     let [exported, target] = [exported, target].map(|name| match name.to_lowercase().as_str() {
         "prod" => "production".to_owned(),
@@ -518,5 +529,5 @@ fn is_other_environment(exported: &str, target: &str) -> bool {
         "stage" => "staging".to_owned(),
         other => other.replace([' ', '_'], "-"),
     });
-    !matches!(exported.as_str(), "" | "default") && exported != target
+    !matches!(exported.as_str(), "" | "default" | "production") && exported != target
 }

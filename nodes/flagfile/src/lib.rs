@@ -25,7 +25,7 @@ mod yaml;
 use std::fmt;
 
 pub use emit::yaml_of_json;
-pub use import::{ENVIRONMENT_NOTE, Import, StoredSegments, Target, prepare};
+pub use import::{Import, StoredSegments, Target, prepare};
 pub use rewrite::rewrite;
 use serde_json::Value;
 pub use syntax::parse;

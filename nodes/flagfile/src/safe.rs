@@ -2,13 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use serde_json::Value;
+use featureops_proto::internal::flag::variant_meaning_off;
+use serde_json::{Value, json};
 
 use crate::FlagFile;
+use crate::import::flag_of;
+
+/// Whether the server finds a safe variant for this entry of a flagd document.
+fn has_off(entry: &Value) -> bool {
+    let variants = json!({"state": "ENABLED", "variants": entry.get("variants")});
+    flag_of("flag", &variants, "production").is_ok_and(|flag| variant_meaning_off(&flag).is_some())
+}
 
 impl FlagFile {
     /// A live flag keeps its safe variant, unless a flagd document names another. Others take the file's, or the first of
-    /// `wanted` that they have, where `default` stands for the default variant. Returns the keys of the flags that are left without one.
+    /// `wanted` that they have, where `default` stands for the default variant. The server gives the rest their variant that means off.
+    /// Returns the keys of the flags that are left without one.
     pub fn set_safe_variants(
         &mut self,
         live: &BTreeMap<&str, String>,
@@ -51,6 +60,10 @@ impl FlagFile {
                 .chain(named)
                 .flatten()
                 .find(exists);
+
+            if safe.is_none() && has_off(flag) {
+                continue;
+            }
 
             match (safe, flag.as_object_mut()) {
                 // The server keeps a live flag's safe variant by itself.

@@ -3,7 +3,7 @@
 use featureops_evaluation::events::Reading;
 use parking_lot::Mutex;
 
-use crate::entries::{SIGN_IN, source_of};
+use crate::entries::SIGN_IN;
 use crate::format::{Key, NO_PROPERTIES, Read, Table};
 use crate::ids::IdMap;
 use crate::plan::Measure;
@@ -169,7 +169,6 @@ pub fn explore(
             };
 
             if let Reading::Value(value) = goal.reader.read(
-                source_of(&key.tag),
                 Some(*event_value).filter(|event_value| !event_value.is_nan()),
                 &lookup,
             ) {

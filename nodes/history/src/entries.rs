@@ -31,20 +31,13 @@ pub(crate) const FILE: &str = "file";
 /// `has_time` of an event that counts whenever its user enrolled.
 pub(crate) const TIMELESS: i64 = 2;
 
-/// The tag of loaded events. Metrics read them as they read those of the API.
+/// The tag of loaded events.
 pub(crate) const LOAD: &str = "load";
 const SOURCES: [(Source, &str); 3] = [
     (Source::Api, "api"),
     (Source::Segment, "segment"),
     (Source::Kafka, "kafka"),
 ];
-
-pub(crate) fn source_of(tag: &str) -> Source {
-    SOURCES
-        .iter()
-        .find(|(_, name)| *name == tag)
-        .map_or(Source::Api, |(source, _)| *source)
-}
 
 /// The files of a range of outbox entries.
 #[derive(Debug, Default)]

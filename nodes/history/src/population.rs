@@ -79,6 +79,8 @@ pub struct Match {
     pub is_named: bool,
     /// Of the link. 0 without one.
     pub arrival_ms: i64,
+    /// The event names another account than its user's first, so a figure per user leaves it out.
+    pub is_for_other_account: bool,
 }
 
 /// The sorted hashes of an experiment's units in all parts. Empty for a whole population, and for a holdout of people.
@@ -135,14 +137,15 @@ impl Population {
             Via::User => own_unit,
         }?;
 
-        // A user's figures leave out what they did for another account than their own.
+        // That account may have another variant, and its members do not include this user.
         let is_for_other_account =
             per_user && account.is_some_and(|account| account != owner.hash.cast_signed());
-        (!is_for_other_account).then(|| Match {
+        Some(Match {
             unit,
             member: link.filter(|_| via_link.is_some_and(|link| link.is_user)),
             is_named: owner.is_named(),
             arrival_ms: via_link.map_or(0, |link| link.arrival_ms),
+            is_for_other_account,
         })
     }
 

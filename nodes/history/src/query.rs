@@ -294,12 +294,15 @@ fn describe(measure: &Measure, tally: &Tally, result: &mut QueryResult) {
         ),
     );
 
-    let assumed = format!(
-        "{} had no value and counted as 1, as for every metric without a definition",
-        events(tally.assumed_values)
+    say(
+        "other_accounts",
+        tally.of_other_accounts,
+        format!(
+            "{} named another account than their user's first, so only the figures per account can count them",
+            events(tally.of_other_accounts)
+        ),
     );
 
-    say("missing_values", tally.assumed_values, assumed);
     say(
         "no_times",
         tally.timeless,

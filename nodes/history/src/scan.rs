@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 
 use featureops_evaluation::events::Reading;
 use featureops_proto::internal::units::{DAY_MS, MINUTE_MS};
-use featureops_proto::log::event_log::Source as Origin;
-use featureops_proto::v1::metric::Kind as MetricKind;
 use parking_lot::Mutex;
 use prost_types::Value;
 use prost_types::value::Kind;
 
-use crate::entries::{FILE, TIMELESS, source_of};
+use crate::entries::{FILE, TIMELESS};
 use crate::format::{Columns, Key, Read, Row, Table};
 use crate::measure::Meter;
 use crate::plan::{
@@ -65,9 +63,9 @@ pub struct Tally {
     pub joined: u64,
     pub counted: u64,
     pub missing_values: u64,
-    /// Without a value, and counted as 1.
-    pub assumed_values: u64,
     pub timeless: u64,
+    /// Left out of a figure per user, because they name another account than their user's first.
+    pub of_other_accounts: u64,
     /// Counted here, but not by the ledger.
     pub late: u64,
     pub waited_too_long: u64,
@@ -102,8 +100,8 @@ impl Tally {
         self.joined += other.joined;
         self.counted += other.counted;
         self.missing_values += other.missing_values;
-        self.assumed_values += other.assumed_values;
         self.timeless += other.timeless;
+        self.of_other_accounts += other.of_other_accounts;
         self.late += other.late;
         self.waited_too_long += other.waited_too_long;
         self.other_receipts += other.other_receipts;
@@ -156,7 +154,6 @@ impl Properties {
 
 /// Events of one name that were decoded together.
 struct Chunk<'a> {
-    origin: Origin,
     is_loaded: bool,
     columns: &'a Columns,
     rows: Vec<Row>,
@@ -225,7 +222,7 @@ impl<'a> Values<'a> {
             .copied()
             .filter(|event_value| !event_value.is_nan());
 
-        let value = match self.measure.reader.read(chunk.origin, event_value, &lookup) {
+        let value = match self.measure.reader.read(event_value, &lookup) {
             Reading::Value(value) => {
                 let exact = value * self.one;
                 let rounded = (value * self.one + 0.5_f64.copysign(value)) as i64;
@@ -365,19 +362,11 @@ pub fn run(source: &Source, scans: &[Scan<'_>]) -> Result<()> {
 
         source.each(Table::Events, &wanted, &|key, columns| {
             if let Some(route) = routes.get(&(key.environment.as_str(), key.name.as_str())) {
-                // A file's cell that is empty is no 1.
-                let origin = if key.tag == FILE {
-                    Origin::Kafka
-                } else {
-                    source_of(&key.tag)
-                };
-
                 let is_loaded = key.tag == FILE || crate::replaced::load_of_tag(&key.tag).is_some();
                 deliver(
                     scans,
                     route,
                     &Chunk {
-                        origin,
                         is_loaded,
                         columns,
                         rows: columns.rows().collect(),
@@ -539,9 +528,6 @@ impl Scan<'_> {
         let plan = self.plan;
         let measure = values.measure;
         let with_past = self.plan.uses_past(listener.metric);
-        let assumes = measure.reader.is_plain()
-            && chunk.origin == Origin::Api
-            && measure.metric.kind() == MetricKind::Mean;
         let late_ms = Some(1_000 * measure.metric.late_limit_seconds)
             .filter(|limit_ms| *limit_ms > 0)
             .unwrap_or(LATE_MS);
@@ -574,6 +560,11 @@ impl Scan<'_> {
             let Some((day, age)) = self.age(measure, row, joined, with_past) else {
                 continue;
             };
+            if found.is_for_other_account {
+                tally.of_other_accounts += u64::from(day != BEFORE);
+                continue;
+            }
+
             let value = values.at(chunk, at, plan.scaler);
             let subject = if plan.per_user {
                 found.member
@@ -622,15 +613,6 @@ impl Scan<'_> {
             }
 
             tally.counted += 1;
-            tally.assumed_values += u64::from(
-                assumes
-                    && chunk
-                        .columns
-                        .values
-                        .get(at)
-                        .is_some_and(|event_value| event_value.is_nan()),
-            );
-
             tally.timeless += u64::from(day == NO_DAY);
             tally.late += u64::from(row.event_time / MINUTE_MS < (row.time - late_ms) / MINUTE_MS);
             tally.waited_too_long += u64::from(

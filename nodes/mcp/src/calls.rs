@@ -238,6 +238,7 @@ pub async fn run(
 
     let server = &Node {
         environment,
+        is_confirmed: arguments.get("confirm") == Some(&Value::Bool(true)),
         ..server.clone()
     };
 

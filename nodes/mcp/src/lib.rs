@@ -236,6 +236,7 @@ impl ServerHandler for Agent {
             agent,
             authorization: header.or(authorization),
             timeout,
+            is_confirmed: false,
         };
 
         let result = calls::run(

@@ -137,6 +137,7 @@ pub fn run(
         agent: "ask".to_owned(),
         authorization: None,
         timeout,
+        is_confirmed: false,
     };
 
     let tool = Permissions::default()

@@ -6,7 +6,9 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use featureops_proto::v1::Consequences;
-use featureops_text::internal::consequences::{METADATA, hinted_warnings};
+use featureops_text::internal::consequences::{
+    CONFIRM, CONFIRM_YES, METADATA, UNCONFIRMED, hinted_warnings,
+};
 use prost::Message as _;
 use prost_reflect::{
     DescriptorPool, DynamicMessage, MessageDescriptor, MethodDescriptor, SerializeOptions,
@@ -61,6 +63,8 @@ pub struct Node {
     pub agent: String,
     pub authorization: Option<AsciiMetadataValue>,
     pub timeout: Duration,
+    /// Whether the agent has accepted what its change destroys.
+    pub is_confirmed: bool,
 }
 
 static DESCRIPTORS: LazyLock<Option<DescriptorPool>> =
@@ -94,6 +98,11 @@ pub async fn call(server: &Node, name: &str, json: Value) -> Result<Value, Strin
             .insert("authorization", authorization);
     }
 
+    if server.is_confirmed {
+        let yes = AsciiMetadataValue::from_static(CONFIRM_YES);
+        request.metadata_mut().insert(CONFIRM, yes);
+    }
+
     let path = format!("/featureops.v1.{name}")
         .parse()
         .map_err(|_| "unknown method")?;
@@ -115,22 +124,33 @@ pub async fn call(server: &Node, name: &str, json: Value) -> Result<Value, Strin
 
 /// A refusal, with the command or option that would help on a line of its own.
 fn refusal_text(status: &Status) -> String {
-    let text = format!("featureops node: {:?}: {}", status.code(), status.message());
     let info = status.get_details_error_info();
+    if info.as_ref().is_some_and(|info| info.reason == UNCONFIRMED) {
+        let found = consequences_of(status.metadata()).unwrap_or_default();
+        return format!(
+            "nothing was stored, because this change is destructive:\n{}\nhint: if your user wants that, repeat the call with confirm: true",
+            hinted_warnings(&found).join("\n")
+        );
+    }
+
+    let text = format!("featureops node: {:?}: {}", status.code(), status.message());
     match info.as_ref().and_then(|info| info.metadata.get("hint")) {
         Some(hint) => format!("{text}\nhint: {hint}"),
         None => text,
     }
 }
 
+fn consequences_of(metadata: &MetadataMap) -> Option<Consequences> {
+    let bytes = metadata.get_bin(METADATA)?.to_bytes().ok()?;
+    Consequences::decode(bytes).ok()
+}
+
 /// Adds what a write has disturbed to the reply's warnings.
 fn add_consequences(reply: &mut Value, metadata: &MetadataMap) -> Result<(), String> {
-    let Some((encoded, fields)) = metadata.get_bin(METADATA).zip(reply.as_object_mut()) else {
+    let Some((_, fields)) = metadata.get_bin(METADATA).zip(reply.as_object_mut()) else {
         return Ok(());
     };
-    let bytes = encoded.to_bytes().ok();
-    let found = bytes
-        .and_then(|bytes| Consequences::decode(bytes).ok())
+    let found = consequences_of(metadata)
         .ok_or("the node accepted the request, but its consequences cannot be read")?;
 
     if let Value::Array(all) = fields.entry("warnings").or_insert(Value::Array(Vec::new())) {

@@ -1,6 +1,9 @@
 //! The tools, and the request that each one makes.
 
+use featureops_proto::internal::flag::start_off;
 use featureops_proto::internal::names as resource_names;
+use featureops_proto::v1::Flag;
+use featureops_text::format::value_of_json;
 use rmcp::model::{JsonObject, ToolAnnotations};
 use serde_json::{Value, json};
 
@@ -290,7 +293,8 @@ pub const TOOLS: &[Tool] = &[
         parameters: &[
             OPERATIONS,
             optional("text", "string", "Or a simple change in English."),
-            optional("reason", "string", "Why, for the approver."),
+            optional("reason", "string", ""),
+            optional("confirm", "boolean", ""),
         ],
         method: "AskService/Ask",
         build: ask,
@@ -299,12 +303,13 @@ pub const TOOLS: &[Tool] = &[
     },
     Tool {
         name: "apply_change",
-        description: "Like queue_change, but it takes effect at once. Only in the environments that this server allows.",
+        description: "Like queue_change, but at once, where this server allows it.",
         effect: Effect::MovesTraffic,
         parameters: &[
             OPERATIONS,
             optional("text", "string", "Instead of operations."),
             optional("reason", "string", ""),
+            optional("confirm", "boolean", ""),
         ],
         method: "AskService/Ask",
         build: ask,
@@ -585,8 +590,17 @@ fn new_flag(args: &Arguments) -> Value {
 
     let names: Vec<String> = values.iter().enumerate().map(name).collect();
     let variants: JsonObject = names.iter().cloned().zip(values).collect();
+    let typed = variants
+        .iter()
+        .map(|(variant, value)| (variant.clone(), value_of_json(value)));
+    let mut started = Flag {
+        variants: typed.collect(),
+        ..Flag::default()
+    };
+    start_off(&mut started, names.first().map_or("", String::as_str));
+
     let flag = json!({
-        "variants": variants, "default_variant": names.first(), "safe_variant": names.first(), "purpose": "RELEASE",
+        "variants": variants, "default_variant": started.default_variant, "safe_variant": started.safe_variant, "purpose": "RELEASE",
         "description": args.text("description"), "owner": args.text("owner"), "tags": args.get("tags").cloned().unwrap_or_else(|| json!([])),
     });
 

@@ -103,6 +103,8 @@ pub struct NodeConfig {
     pub join: Vec<String>,
     /// The token for joining a cluster that requires one.
     pub join_token: JoinToken,
+    /// Where a new cluster keeps its event history: a url, `off`, or empty for the data folder.
+    pub initial_history: String,
     /// The longest typical round-trip time to a peer, in milliseconds; the same on all nodes.
     pub peer_round_trip_ms: u64,
     /// Certificates between nodes: all three, or plain text on loopback.
@@ -160,6 +162,7 @@ impl Default for NodeConfig {
             advertise: String::new(),
             join: Vec::new(),
             join_token: JoinToken::default(),
+            initial_history: String::new(),
             peer_round_trip_ms: ROUND_TRIP_MS,
             peer_tls: peers::Files::default(),
             snapshot_every_entries: 50_000,
@@ -269,6 +272,9 @@ pub const KEYS: &[Key] = keys! {
         => join = reachables;
     "join_token", "a join token or a file containing one; required if the cluster uses authentication"
         => join_token = join_token;
+    "initial_history", "where a new cluster keeps its event history: a shared folder, s3://bucket/prefix or off; empty: the \
+     data folder, which only a single node can use"
+        => initial_history = any;
     "peer_round_trip_ms", "highest normal round-trip time between nodes; sets heartbeat and election timeouts; must match on \
      all nodes"
         => peer_round_trip_ms = whole(1..=ROUND_TRIP_MS_MAX);
@@ -311,8 +317,8 @@ pub const KEYS: &[Key] = keys! {
         => fronts.strict_errors = settings::truth;
     "flagd_disable_sync_metadata", "true returns UNIMPLEMENTED for the deprecated GetMetadata"
         => fronts.disable_sync_metadata = settings::truth;
-    "anonymous_evaluation", "environments that allow evaluation without a token: a list, * or none; default: all for direct \
-     callers on loopback, otherwise none" => anonymous = settings::anonymous;
+    "anonymous_evaluation", "environments that allow evaluation without a token: a list, * or none; default: none, once \
+     a token exists" => anonymous = settings::anonymous;
     "tls.cert", "certificate chain (PEM) for client ports; reloaded on change; requires tls.key"
         => tls.cert = file;
     "tls.key", "private key (PEM) for the certificate" => tls.key = file;
@@ -379,7 +385,7 @@ pub const KEYS: &[Key] = keys! {
     "oidc.token_file", "file with the admin token that issues users' tokens" => console.oidc_token_file = file;
     // `NodeConfig` is released and can gain no field, so these are stored by name.
     @options
-    "metrics_need_token", "true makes /metrics need a token with the role view on loopback too" = settings::truth;
+    "metrics_need_token", "false lets programs on the machine read /metrics without a token, if the node listens on loopback" = settings::truth;
     "console.passwords", "whether people sign in with a password; by default, true unless oidc.issuer is set" = settings::truth;
     "console.trusted_proxies", "proxies on other machines whose X-Forwarded-For is believed for the limits on failed sign-ins, \
      e.g. 10.0.0.0/8" = networks;
@@ -535,7 +541,7 @@ impl NodeConfig {
 
     /// The setting `metrics_need_token`.
     pub(crate) fn metrics_need_token(&self) -> bool {
-        settings::truth(self.console.oidc_option("metrics_need_token")) == Ok(true)
+        settings::truth(self.console.oidc_option("metrics_need_token")) != Ok(false)
     }
 
     /// Loads the defaults, then a TOML file's text, then `FEATUREOPS_*` variables, then flags as (name in the

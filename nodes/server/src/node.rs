@@ -301,12 +301,14 @@ impl Node {
         })
     }
 
-    /// Turns the event history on, unless it was ever set. `featureops serve` does this for a new single node.
+    /// Turns the event history on, unless it was ever set. `featureops serve` does this for a new cluster.
     ///
     /// # Errors
     /// The log did not take the setting.
     pub async fn enable_history(&self) -> Result<(), StartError> {
-        history::enable(&self.host).await.map_err(StartError::new)
+        history::begin(&self.host, "")
+            .await
+            .map_err(StartError::new)
     }
 
     /// Where the node listens.

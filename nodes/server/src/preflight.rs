@@ -8,6 +8,7 @@ use std::sync::Arc;
 use featureops_core::StartError;
 use featureops_serving::connectors::Connectors;
 use featureops_serving::fronts::settings::Ports;
+use featureops_serving::history;
 use featureops_serving::transport::tls::Tls;
 use featureops_serving::transport::tls::peers::PeerTls;
 
@@ -41,12 +42,21 @@ pub fn check(config: &NodeConfig) -> Result<Checked, StartError> {
         check_address(config, "flagd_ports", address, is_secret)?;
     }
     check_peer_address(config, peer_tls.is_some())?;
+    check_initial_history(config)?;
 
     Ok(Checked {
         tls: tls.map(Arc::new),
         peer_tls: peer_tls.map(Arc::new),
         connectors,
     })
+}
+
+fn check_initial_history(config: &NodeConfig) -> Result<(), StartError> {
+    match config.initial_history.as_str() {
+        "" | history::OFF => Ok(()),
+        url => history::check_url(&config.connectors.warehouse, url)
+            .map_err(|why| StartError::new(format!("initial_history: {why}"))),
+    }
 }
 
 fn check_peer_address(config: &NodeConfig, has_tls: bool) -> Result<(), StartError> {

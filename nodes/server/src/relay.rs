@@ -182,11 +182,9 @@ impl RunningRelay {
                 .collect(),
         );
 
-        let caches = Caches::new(
-            0,
-            &machine,
-            Arc::new(Access::new(&anonymous, on_loopback, &config.limits)),
-        );
+        let access = Access::new(&anonymous, on_loopback, &config.limits)
+            .with_metrics_token(config.metrics_need_token());
+        let caches = Caches::new(0, &machine, Arc::new(access));
 
         let replica = Replica::new(Member::detached(
             machine.clone(),

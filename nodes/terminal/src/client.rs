@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use featureops_proto::STALE_HEADER;
 use featureops_proto::internal::backoff::{Backoff, jittered};
-use featureops_text::internal::consequences::{CONFIRM, CONFIRM_DESTRUCTIVE, UNCONFIRMED};
+use featureops_text::internal::consequences::{CONFIRM, CONFIRM_YES, UNCONFIRMED};
 use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
@@ -69,8 +69,8 @@ pub struct Client {
     /// Whether a node has answered any request.
     has_answered: Arc<AtomicBool>,
     warnings: Warnings,
-    /// Whether a person at a terminal is asked before a destructive write.
-    pub(crate) asks: bool,
+    /// Whether writes confirm their consequences in advance.
+    pub(crate) is_confirmed: bool,
     pub(crate) recording: Option<crate::recording::Recording>,
 }
 
@@ -94,7 +94,7 @@ impl Client {
             has_warned: Arc::default(),
             has_answered: Arc::default(),
             warnings: Warnings::default(),
-            asks: true,
+            is_confirmed: settings.is_confirmed,
         })
     }
 
@@ -269,11 +269,10 @@ impl Client {
     }
 
     async fn attempts(&self, intent: Intent<'_>, mut call: Attempt<'_>) -> Result<Answer, Failure> {
-        let is_write = matches!(intent, Intent::Write { .. });
-        if is_write {
+        if matches!(intent, Intent::Write { .. }) {
             self.channel()?;
         }
-        let mut asks = is_write && self.asks && consequences::has_person();
+        let mut is_confirmed = self.is_confirmed;
         let mut deadline = tokio::time::Instant::now() + self.timeout;
         let mut may_have_arrived = false;
         let mut backoff = RETRY;
@@ -282,7 +281,8 @@ impl Client {
             self.server().await;
             let began = tokio::time::Instant::now();
             let left = deadline.saturating_duration_since(began);
-            let mut send = |channel: Channel| call(channel, self.request_until(deadline, asks));
+            let mut send =
+                |channel: Channel| call(channel, self.request_until(deadline, is_confirmed));
             let is_final = |status: &Status| {
                 may_have_arrived |= is_in_doubt(status);
                 !can_repeat(status)
@@ -312,15 +312,11 @@ impl Client {
                 Err(_) => Status::deadline_exceeded(""),
             };
 
-            if asks && reason(&status) == UNCONFIRMED {
+            if !is_confirmed && reason(&status) == UNCONFIRMED {
                 let found = consequences::of(status.metadata()).unwrap_or_default();
-                if !self.warnings.confirm(&found) {
-                    return Err(Failure::refused(
-                        "this change was not confirmed, so it was not made",
-                    ));
-                }
+                self.warnings.confirm(&found)?;
 
-                asks = false;
+                is_confirmed = true;
                 deadline = tokio::time::Instant::now() + self.timeout;
                 continue;
             }
@@ -384,14 +380,14 @@ impl Client {
         self.failure(Intent::Read, status, false)
     }
 
-    /// An attempt's request. With `asks`, the node holds a destructive write back until it is confirmed.
-    fn request_until(&self, deadline: tokio::time::Instant, asks: bool) -> Request<()> {
+    /// An attempt's request. The node refuses a destructive write unless it `is_confirmed`.
+    fn request_until(&self, deadline: tokio::time::Instant, is_confirmed: bool) -> Request<()> {
         let left = deadline.saturating_duration_since(tokio::time::Instant::now());
         let mut request = self.request(());
         request.set_timeout(left.max(Duration::from_millis(1)));
-        if asks {
-            let which = MetadataValue::from_static(CONFIRM_DESTRUCTIVE);
-            request.metadata_mut().insert(CONFIRM, which);
+        if is_confirmed {
+            let yes = MetadataValue::from_static(CONFIRM_YES);
+            request.metadata_mut().insert(CONFIRM, yes);
         }
         request
     }
@@ -611,11 +607,13 @@ mod tests {
         Settings {
             server: server.to_owned(),
             environment: "production".to_owned(),
+            is_environment_named: false,
             principal: "human:test".to_owned(),
             token: None,
             tls: None,
             output: Output::Table,
             request_timeout: Duration::from_secs(2),
+            is_confirmed: false,
         }
     }
 

@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 use prost::Message as _;
 use tonic::metadata::MetadataMap;
 
+use crate::failure::Failure;
 use crate::session::progress;
 use crate::surroundings::is_terminal;
 
@@ -36,8 +37,8 @@ impl Warnings {
         self.printed.lock().extend(warnings(consequences));
     }
 
-    /// Prints why a node has held a write back, and returns whether the person wants it all the same.
-    pub(crate) fn confirm(&self, consequences: &Consequences) -> bool {
+    /// Prints why a node has held a write back, and fails unless a person wants it all the same.
+    pub(crate) fn confirm(&self, consequences: &Consequences) -> Result<(), Failure> {
         self.print_all(consequences);
 
         let findings = consequences.findings.iter();
@@ -45,11 +46,11 @@ impl Warnings {
             .map(|finding| (finding.code, finding.subject.clone()))
             .collect();
         let was_accepted = !asked.is_empty() && asked.is_subset(&self.accepted.lock());
-        let is_accepted = was_accepted || agrees("Go ahead?");
-        if is_accepted {
-            self.accepted.lock().extend(asked);
+        if !was_accepted {
+            ask("Go ahead?")?;
         }
-        is_accepted
+        self.accepted.lock().extend(asked);
+        Ok(())
     }
 
     /// Takes the printed ones out of a page's warnings, if both streams go to one screen.
@@ -75,6 +76,19 @@ pub(crate) fn of(metadata: &MetadataMap) -> Option<Consequences> {
 #[must_use]
 pub fn has_person() -> bool {
     is_terminal(&std::io::stdin()) && is_terminal(&std::io::stderr())
+}
+
+/// Fails unless a person is there and agrees.
+pub(crate) fn ask(question: &str) -> Result<(), Failure> {
+    let refused = Failure::refused("this change was not confirmed, so it was not made");
+    if !has_person() {
+        return Err(refused.note("if you mean it, add --yes"));
+    }
+    if agrees(question) {
+        Ok(())
+    } else {
+        Err(refused)
+    }
 }
 
 /// Asks a question on the terminal. Anything but a yes is a no.

@@ -108,11 +108,13 @@ mod tests {
         let settings = Settings {
             server: "http://a,http://b,http://c".to_owned(),
             environment: "production".to_owned(),
+            is_environment_named: false,
             principal: "human:test".to_owned(),
             token: None,
             tls: None,
             output: Output::Table,
             request_timeout: Duration::from_secs(10),
+            is_confirmed: false,
         };
         let servers = Servers::new(&settings).unwrap();
 

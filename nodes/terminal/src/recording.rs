@@ -4,8 +4,9 @@ use std::any::Any;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use featureops_proto::internal::operation::of_request;
-use featureops_proto::v1::AskStep;
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::{AskStep, Metric};
+use featureops_text::format::key_of;
 
 use crate::client::Client;
 use crate::failure::Failure;
@@ -46,6 +47,17 @@ impl Recording {
             request: Some(operation),
         });
         Ok(())
+    }
+
+    /// The metric with this key, if an operation writes it.
+    #[must_use]
+    pub fn metric(&self, key: &str) -> Option<Metric> {
+        let steps = self.steps.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut written = steps.iter().filter_map(|step| match &step.request {
+            Some(Operation::SetMetric(set)) => set.metric.as_ref(),
+            _ => None,
+        });
+        written.rfind(|metric| key_of(&metric.name) == key).cloned()
     }
 
     /// Keeps a command's warnings for the request's author and its reviewer.

@@ -8,6 +8,7 @@ use std::sync::OnceLock;
 use featureops_datafile::reading::{open, text_within};
 use featureops_flagfile::yaml_of_json;
 use featureops_proto::internal::FullName;
+use featureops_text::format::{basis_points_of_percent, check_plain_share};
 use featureops_text::nearest::nearest;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor};
@@ -156,23 +157,19 @@ fn field_names(
     }
 }
 
-/// `30%` or `3000`.
+/// `30%`, or basis points that cannot be mistaken for a percentage, such as `3000`.
 pub fn parse_share(text: &str) -> Result<u32, String> {
     let basis_points = match text.strip_suffix('%') {
-        Some(percent) => percent
-            .trim()
-            .parse()
-            .ok()
-            .map(featureops_text::format::basis_points_of_percent),
-        None => text.parse::<u32>().ok().map(f64::from),
+        Some(percent) => percent.trim().parse().ok().map(basis_points_of_percent),
+        None => {
+            let number = text.parse::<u32>().ok();
+            number.map(check_plain_share).transpose()?.map(f64::from)
+        }
     };
     match basis_points.filter(|share| share.fract() == 0.0 && (0.0..=10_000.0).contains(share)) {
         // In range and whole: checked just above.
         Some(share) => Ok(share as u32),
-        None => Err(
-            "expected a percentage up to 100% or basis points up to 10000, e.g. 30% or 3000"
-                .to_owned(),
-        ),
+        None => Err("expected a percentage from 0% to 100%, such as 30% or 0.25%".to_owned()),
     }
 }
 

@@ -125,12 +125,26 @@ impl Session {
         session
     }
 
-    /// A copy of this session whose writes warn of their consequences, but never wait for an answer.
+    /// Whether the command may be destructive without a question, as with `--yes`.
     #[must_use]
-    pub fn without_questions(&self) -> Self {
+    pub const fn is_confirmed(&self) -> bool {
+        self.client.is_confirmed
+    }
+
+    /// A copy of this session for writes whose consequences a person has accepted.
+    #[must_use]
+    pub fn confirmed(&self) -> Self {
         let mut session = self.clone();
-        session.client.asks = false;
+        session.client.is_confirmed = true;
         session
+    }
+
+    /// Asks about something that no node can know. Fails unless `--yes` was given or a person at a terminal agrees.
+    pub fn confirm(&self, question: &str) -> Result<(), Failure> {
+        if self.is_confirmed() {
+            return Ok(());
+        }
+        crate::consequences::ask(question)
     }
 
     /// A copy of this session whose requests get past a node that hangs, because they also go to other nodes.

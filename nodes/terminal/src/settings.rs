@@ -110,6 +110,9 @@ pub struct GlobalArgs {
         env = "FEATUREOPS_REQUEST_TIMEOUT"
     )]
     pub request_timeout: Option<String>,
+    /// Confirm a destructive change in advance. Without it, a terminal asks and a script is refused.
+    #[arg(short, long, global = true)]
+    pub yes: bool,
     /// The command's own default for `request_timeout`.
     #[arg(skip)]
     pub default_timeout: Option<&'static str>,
@@ -125,6 +128,8 @@ pub struct Settings {
     /// One URL, or several with commas.
     pub server: String,
     pub environment: String,
+    /// Whether an option, a variable or the file names the environment, even if that is production.
+    pub is_environment_named: bool,
     pub principal: String,
     /// Shown to the server with every request.
     pub token: Option<Token>,
@@ -132,6 +137,8 @@ pub struct Settings {
     pub tls: Option<Tls>,
     pub output: Output,
     pub request_timeout: Duration,
+    /// Whether `--yes` was given. No variable or file sets it, because it would then confirm every command.
+    pub is_confirmed: bool,
 }
 
 /// The environment variables that are the command line's own, and not settings of a node.
@@ -273,11 +280,13 @@ impl Settings {
         let settings = Self {
             server: servers.join(","),
             environment: text(&args.environment, "environment", "production")?,
+            is_environment_named: args.environment.is_some() || file.contains_key("environment"),
             principal: text(&args.principal, "principal", "human:local")?,
             token,
             tls,
             output,
             request_timeout,
+            is_confirmed: args.yes,
         };
 
         featureops_proto::environment_of(&names::environment(&settings.environment))

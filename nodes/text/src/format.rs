@@ -76,6 +76,35 @@ pub fn basis_points_of_percent(percent: f64) -> f64 {
     }
 }
 
+/// Checks a share that was written without a percent sign, and so is in basis points.
+///
+/// # Errors
+/// It could as well be a percentage.
+pub fn check_plain_share(number: u32) -> Result<u32, String> {
+    if (1..=100).contains(&number) {
+        return Err(format!(
+            "{number} can mean {number}% or {}; add a percent sign, as in {number}%",
+            share_text(number)
+        ));
+    }
+    Ok(number)
+}
+
+/// Parses a relative lift, written as `0.05` or `5%`.
+///
+/// # Errors
+/// The text is neither, or is a number such as `5` that could as well be a percentage.
+pub fn parse_lift(text: &str) -> Result<f64, String> {
+    let lift = parse_fraction(text)?;
+    if lift > 1.0 && !text.ends_with('%') {
+        return Err(format!(
+            "{text} can mean {text}% or {:.0}%; add a percent sign, as in {text}%",
+            lift * 100.0
+        ));
+    }
+    Ok(lift)
+}
+
 /// Parses a fraction, written as `0.05` or `5%`.
 ///
 /// # Errors

@@ -66,6 +66,7 @@ pub fn phase_end_text(phase: &PhaseResult) -> &str {
         "trip" => "a trip",
         "weights" => "new weights",
         "layer_share" => "a smaller layer share",
+        "audience" => "a switch-off or a smaller audience",
         other => other,
     }
 }

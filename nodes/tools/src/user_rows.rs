@@ -2,16 +2,15 @@
 //!
 //! A user's rows are alike, so counting them as independent makes the intervals too narrow and produces false winners.
 
-use std::collections::BTreeMap;
-use std::path::Path;
+use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_datafile::{Options, Table};
+use featureops_datafile::Table;
 use featureops_decision::finding::Finding;
 use featureops_text::format::{plural, shell_word};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// The usual names of a column that identifies the user, the likeliest first.
-const USER_COLUMNS: [&str; 21] = [
+pub const USER_COLUMNS: &[&str] = &[
     "user_id",
     "user",
     "unit",
@@ -38,6 +37,8 @@ const USER_COLUMNS: [&str; 21] = [
 const ID_WORDS: [&str; 4] = ["id", "uuid", "guid", "key"];
 /// Of more users, only those with the lowest hashes are followed through the file.
 const MAX_FOLLOWED_USERS: usize = 200_000;
+/// A column with more values than this is no category, such as a `unit` of measure, whatever its rows' variants are.
+const MAX_CATEGORIES: usize = 10;
 
 pub fn user_column(table: &Table) -> Option<usize> {
     USER_COLUMNS.iter().find_map(|name| table.find(name))
@@ -60,21 +61,6 @@ pub fn names_an_id(name: &str) -> bool {
             .any(|word| last_word.eq_ignore_ascii_case(word))
 }
 
-/// A pipe can be read only once.
-pub fn can_be_read_again(path: &Path) -> bool {
-    path.as_os_str() != "-" && (path.is_file() || path.is_dir())
-}
-
-/// The name of the user's column, from the file's header. `None` for a pipe.
-pub fn peek_user_column(path: &Path, options: &Options) -> Result<Option<String>, String> {
-    if !can_be_read_again(path) {
-        return Ok(None);
-    }
-    let table = Table::open(path, options)?;
-
-    Ok(user_column(&table).and_then(|column| table.columns().get(column).cloned()))
-}
-
 /// What a file's rows show about its users. Users and variants are kept as hashes.
 #[derive(Default)]
 pub struct Repeats {
@@ -83,6 +69,8 @@ pub struct Repeats {
     repeated: u64,
     /// Those of them that have another variant than the user's first row.
     crossed: u64,
+    /// The users of those rows.
+    crossed_users: BTreeSet<u64>,
     rows_by_variant: BTreeMap<u64, u64>,
     /// By user.
     first_variants: BTreeMap<u64, u64>,
@@ -102,7 +90,10 @@ impl Repeats {
         *self.rows_by_variant.entry(variant).or_default() += 1;
         if let Some(first_variant) = self.first_variants.get(&user) {
             self.repeated += 1;
-            self.crossed += u64::from(*first_variant != variant);
+            if *first_variant != variant {
+                self.crossed += 1;
+                self.crossed_users.insert(user);
+            }
             return;
         }
 
@@ -114,28 +105,37 @@ impl Repeats {
         }
     }
 
-    /// Whether users keep their variant far more often than they would if each row had drawn its own.
-    fn are_users_randomized(&self) -> bool {
+    /// Whether the column's values stand for users. A few values that occur in every variant are a category.
+    fn names_users(&self) -> bool {
+        let values = self.first_variants.len();
         let same_by_chance: f64 = self
             .rows_by_variant
             .values()
             .map(|rows| (*rows as f64 / self.rows as f64).powi(2))
             .sum();
+        let keep_their_variant =
+            self.crossed as f64 <= 0.5 * (1.0 - same_by_chance) * self.repeated as f64;
 
         // A column with one value for each variant, such as `email` with yes and no, names no users.
-        self.repeated > 0
-            && self.first_variants.len() > self.rows_by_variant.len()
-            && self.crossed as f64 <= 0.5 * (1.0 - same_by_chance) * self.repeated as f64
+        values > self.rows_by_variant.len() && (values > MAX_CATEGORIES || keep_their_variant)
     }
 
     /// Any repeats block a recommendation: if only buyers repeat, one row in a hundred can make a false winner.
     pub fn finding(&self, column: &str) -> Option<Finding> {
-        let bound = if self.halvings > 0 { "at least " } else { "" };
+        if self.repeated == 0 || !self.names_users() {
+            return None;
+        }
 
-        self.are_users_randomized().then(|| Finding {
+        let bound = if self.halvings > 0 { "at least " } else { "" };
+        let crossed = match self.crossed_users.len() as u64 {
+            0 => String::new(),
+            users => format!(" and has {bound}{} in two variants", plural(users, "user")),
+        };
+
+        Some(Finding {
             id: "repeated_users",
             text: format!(
-                "the column {column} repeats a user in {bound}{}, but each row is counted as another user; add \
+                "the column {column} repeats a user in {bound}{}{crossed}, but each row is counted as another user; add \
                  --user-column {}",
                 plural(self.repeated, "row"),
                 shell_word(column)
@@ -146,33 +146,34 @@ impl Repeats {
     }
 }
 
-/// Reads the file again. `None` if it is a pipe, has no usual column for users, or each user has one row.
-pub fn check(path: &Path, variant_name: &str, options: Options) -> Result<Option<Finding>, String> {
-    let mut options = Options {
-        expected: vec![variant_name.to_owned()],
-        ..options
-    };
-    let Some(user_name) = peek_user_column(path, &options)? else {
-        return Ok(None);
-    };
+/// Looks for repeated users in the batches of a table that is being read with [`USER_COLUMNS`].
+#[derive(Default)]
+pub struct RepeatCheck {
+    user_name: Option<String>,
+    repeats: Repeats,
+}
 
-    options.expected.push(user_name.clone());
-    options.only_expected = true;
-    let mut table = Table::open(path, &options)?;
-    let variant_column = table.column(variant_name)?;
-    let Some(user_column) = table
-        .find(&user_name)
-        .filter(|column| *column != variant_column)
-    else {
-        return Ok(None);
-    };
+impl RepeatCheck {
+    pub fn add_batch(&mut self, table: &Table, variant_name: &str) {
+        // In JSON, a later row may bring the column.
+        if self.user_name.is_none() {
+            let name = user_column(table).and_then(|column| table.columns().get(column));
+            self.user_name = name.cloned();
+        }
 
-    let mut repeats = Repeats::default();
-    while let Some(row) = table.next_row()? {
-        if let Some((user, variant)) = row.text(user_column).zip(row.text(variant_column)) {
-            repeats.add(user, variant);
+        let users = self.user_name.as_ref().and_then(|name| table.find(name));
+        let Some((users, variants)) = users.zip(table.find(variant_name)) else {
+            return;
+        };
+        for row in table.rows() {
+            if let Some((user, variant)) = row.text(users).zip(row.text(variants)) {
+                self.repeats.add(user, variant);
+            }
         }
     }
 
-    Ok(repeats.finding(&user_name))
+    /// `None` if the table has no usual column for users, or each user has one row.
+    pub fn finding(&self) -> Option<Finding> {
+        self.repeats.finding(self.user_name.as_deref()?)
+    }
 }

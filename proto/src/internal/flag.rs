@@ -197,6 +197,29 @@ pub fn off_variant(flag: &Flag) -> Option<&String> {
     }
 }
 
+/// The variant that means off, by its value or its name. It is the safe variant of a flag that is created or imported.
+#[must_use]
+pub fn variant_meaning_off(flag: &Flag) -> Option<&String> {
+    let says_off = |name: &&String| {
+        let mut words = ["off", "disabled", "false"].iter();
+        words.any(|word| name.eq_ignore_ascii_case(word))
+    };
+
+    boolean_variant(flag, false)
+        .or(off_variant(flag))
+        .or(flag.variants.keys().find(says_off))
+}
+
+/// Makes the variant that means off a new flag's default and safe variant. If none does, `first` takes its place.
+pub fn start_off(flag: &mut Flag, first: &str) {
+    let off = variant_meaning_off(flag)
+        .map_or(first, String::as_str)
+        .to_owned();
+
+    flag.default_variant = Some(off.clone());
+    flag.safe_variant = Some(off);
+}
+
 /// The variant that "on" means.
 #[must_use]
 pub fn on_variant(flag: &Flag) -> Option<&String> {

@@ -11,6 +11,7 @@ pub mod operation;
 pub mod person;
 pub mod roles;
 pub mod rules_versions;
+pub mod series;
 pub mod stages;
 pub mod targeting;
 pub mod token;

@@ -43,6 +43,7 @@ macro_rules! for_each_operation {
             PromoteFlags PromoteFlagsRequest, Environments.promote_flags, |request| &request.to;
             CreateCampaign CreateCampaignRequest, Campaigns.create_campaign, |request| request.campaign.as_ref().map_or("", |campaign| &campaign.name);
             CreateExperiment CreateExperimentRequest, Experiments.create_experiment, |request| request.experiment.as_ref().map_or("", |experiment| &experiment.name);
+            UpdateExperiment UpdateExperimentRequest, Experiments.update_experiment, |request| request.experiment.as_ref().map_or("", |experiment| &experiment.name);
             RevertDecision RevertDecisionRequest, Decisions.revert_decision, |request| &request.name;
             SetFlagAutonomy SetFlagAutonomyRequest, Administration.set_flag_autonomy, |request| &request.name;
             DeleteHoldout DeleteHoldoutRequest, Layers.delete_holdout, |request| &request.name;

@@ -166,6 +166,31 @@ pub fn roles_of(token: &Token) -> Vec<ScopedRole> {
     roles
 }
 
+/// A role that names no teams, as a token that is limited to its teams gets it.
+fn within_limit(token: &Token, new: &ScopedRole) -> ScopedRole {
+    let keeps_limit =
+        is_limited(token) && new.teams == Teams::Unstated && LOCAL_ROLES.contains(&new.role);
+    ScopedRole {
+        teams: if keeps_limit { Teams::Own } else { new.teams },
+        ..new.clone()
+    }
+}
+
+/// The roles that replace a token's. If it stays limited to its teams, a role that names none reaches no more than it did.
+/// A node could not refuse that widening, because the stored token does not tell `edit` from `edit/all`.
+#[must_use]
+pub fn replacing(token: &Token, given: &[ScopedRole]) -> Vec<ScopedRole> {
+    let stays_limited = given.iter().any(|new| new.teams == Teams::Own);
+    let kept = |new: &ScopedRole| {
+        let environment = new.environment.as_deref().unwrap_or_default();
+        if !stays_limited || reaches_all_teams(&token.all_teams_roles, new.role, environment) {
+            return new.clone();
+        }
+        within_limit(token, new)
+    };
+    given.iter().map(kept).collect()
+}
+
 /// Adds and removes roles. The token keeps its environments, and a member's new role is limited to their teams unless it says otherwise.
 ///
 /// # Errors
@@ -210,12 +235,7 @@ pub fn changed(
             ));
         }
 
-        let keeps_limit =
-            is_limited(token) && new.teams == Teams::Unstated && LOCAL_ROLES.contains(&new.role);
-        roles.push(ScopedRole {
-            teams: if keeps_limit { Teams::Own } else { new.teams },
-            ..new.clone()
-        });
+        roles.push(within_limit(token, new));
     }
 
     if roles.is_empty() {
@@ -273,42 +293,63 @@ fn rights(token: &Token) -> Vec<ScopedRole> {
     rights
 }
 
-/// The roles that reach environments or teams which that role, or the whole token, did not reach before.
-fn widened(before: &Token, after: &Token) -> Vec<ScopedRole> {
-    let held = rights(before);
-    let was_member = is_limited(before);
-    let mut widened = rights(after);
-    widened.retain(|new| {
-        let is_there =
-            |old: &ScopedRole| old.environment.is_none() || old.environment == new.environment;
-        let same: Vec<&ScopedRole> = held.iter().filter(|old| old.role == new.role).collect();
-        if same.is_empty() {
-            let leaves_teams =
-                was_member && LOCAL_ROLES.contains(&new.role) && new.teams != Teams::Own;
-            leaves_teams || !held.iter().any(is_there)
-        } else {
-            !same
-                .iter()
-                .any(|old| is_there(old) && (old.teams != Teams::Own || new.teams == Teams::Own))
-        }
-    });
-    widened
+/// How a change of roles widens a token's scope.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Widening {
+    /// As "edit in every environment, for every team".
+    pub reach: String,
+    /// It only adds environments and teams that the new roles name. Otherwise it drops a limit.
+    pub is_named: bool,
 }
 
-/// As "this widens the token's scope to edit in every environment, for every team". `None` if nothing is widened.
+/// The rights whose scope a new one is measured by: those of its role, or else those that change things, or else all.
+fn comparable<'a>(held: &'a [ScopedRole], new: &ScopedRole) -> Vec<&'a ScopedRole> {
+    let mut found: Vec<&ScopedRole> = held.iter().filter(|old| old.role == new.role).collect();
+    if found.is_empty() && LOCAL_ROLES.contains(&new.role) {
+        found.extend(held.iter().filter(|old| LOCAL_ROLES.contains(&old.role)));
+    }
+    if found.is_empty() {
+        found.extend(held);
+    }
+    found
+}
+
+/// The environments and teams that a token reaches only after a change of its roles. `None` if there are none.
 #[must_use]
-pub fn widening_warning(before: &Token, after: &Token) -> Option<String> {
-    let was_member = is_limited(before);
-    let reach = |right: ScopedRole| {
+pub fn widening(before: &Token, after: &Token) -> Option<Widening> {
+    let held = rights(before);
+    let mut parts = Vec::new();
+    let mut is_named = true;
+    for new in rights(after) {
+        let mut there = comparable(&held, &new);
+        there.retain(|old| old.environment.is_none() || old.environment == new.environment);
+
         let leaves_teams =
-            was_member && LOCAL_ROLES.contains(&right.role) && right.teams != Teams::Own;
-        let environment = right.environment.as_deref().unwrap_or("every environment");
-        format!(
-            "{} in {environment}{}",
-            ScopedRole::from(right.role),
+            is_limited(before) && LOCAL_ROLES.contains(&new.role) && new.teams != Teams::Own;
+        let had_all_teams = there
+            .iter()
+            .any(|old| old.role == new.role && old.teams != Teams::Own);
+        let gains_teams = leaves_teams && !had_all_teams;
+        if !there.is_empty() && !gains_teams {
+            continue;
+        }
+
+        let drops_environments = there.is_empty() && new.environment.is_none();
+        let drops_teams = gains_teams && !is_limited(after);
+        if drops_environments || drops_teams {
+            is_named = false;
+        }
+        parts.push(format!(
+            "{} in {}{}",
+            ScopedRole::from(new.role),
+            new.environment.as_deref().unwrap_or("every environment"),
             if leaves_teams { ", for every team" } else { "" }
-        )
-    };
-    let parts: Vec<String> = widened(before, after).into_iter().map(reach).collect();
-    (!parts.is_empty()).then(|| format!("this widens the token's scope to {}", parts.join("; ")))
+        ));
+    }
+
+    (!parts.is_empty()).then(|| Widening {
+        reach: parts.join("; "),
+        is_named,
+    })
 }

@@ -66,6 +66,7 @@ pub async fn found(place: &Path, nodes: usize) -> Result<Vec<Seat>, Failure> {
             node.to_string(),
             "--peer-listen".to_owned(),
             peer.clone(),
+            "--set=initial_history=off".to_owned(),
         ];
 
         if node > 1 {

@@ -74,7 +74,9 @@ impl Application {
         let operator = story.operator().working_in(&self.environment);
         let guardrails = match self.case.signal {
             Signal::Spans if self.shoppers.is_some() => {
-                operator.run(&format!("metric set {REVENUE} --kind mean"));
+                operator.run(&format!(
+                    "metric set {REVENUE} --kind mean --direction higher"
+                ));
                 vec![REVENUE.to_owned()]
             }
             Signal::Spans => Vec::new(),
@@ -149,7 +151,7 @@ impl Application {
             story
                 .operator()
                 .working_in(&self.environment)
-                .run(&format!("rollout advance {FLAG}"));
+                .run(&format!("rollout advance {FLAG} --yes"));
         }
     }
 

@@ -137,6 +137,7 @@ impl Autopilot {
                 metric: "error".to_owned(),
                 ..Default::default()
             }],
+            no_approval: true,
             ..Default::default()
         };
 

@@ -102,7 +102,7 @@ pub fn is_explained(plan: &Plan, check: &Check) -> bool {
             plan.has_shop()
                 && (check.detail.contains("no events") || has_few && plan.has_clock_ahead())
         }
-        // In a run with the event history, the nodes have no shared folder on purpose.
+        // The nodes have no shared folder on purpose, whether or not the run turns the event history on.
         "event history" => check.detail.contains("needs a shared folder"),
         // The slowest sync stays in the report for a while.
         "disk sync" => met(|fault| {

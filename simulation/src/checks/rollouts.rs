@@ -94,7 +94,8 @@ pub fn sticky(observed: &Observed) -> Finding {
     finding
 }
 
-/// N3: a harmless rollout completes and is never rolled back. A harmful one is rolled back and never completes.
+/// N3: a harmless rollout completes and is never rolled back. A harmful one never completes. It is undone, or stopped by the
+/// kill switch if it asked for that.
 pub fn ends(observed: &Observed) -> Finding {
     let mut finding = Finding::default();
     for rollout in &observed.rollouts {
@@ -116,6 +117,14 @@ pub fn ends(observed: &Observed) -> Finding {
             holds && versions.iter().all(|version| version.step != forbidden),
             || format!("{flag} should be {expected:?}, and is {state:?}: {versions:?}"),
         );
+
+        if *state == State::RolledBack {
+            let has = |step: Step| versions.iter().any(|version| version.step == step);
+            finding.case(
+                has(Step::Trip) == rollout.trips && has(Step::Share(0)) != rollout.trips,
+                || format!("{flag} was rolled back in the wrong way: {versions:?}"),
+            );
+        }
     }
 
     finding

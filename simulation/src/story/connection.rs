@@ -20,6 +20,7 @@ pub struct Connection {
     pub(super) channel: Channel,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) authorization: Option<MetadataValue<Ascii>>,
+    pub(super) is_confirming: bool,
 }
 
 impl Connection {
@@ -40,6 +41,10 @@ impl Connection {
             request
                 .metadata_mut()
                 .insert("authorization", authorization.clone());
+        }
+        if self.is_confirming {
+            let yes = MetadataValue::from_static("yes");
+            request.metadata_mut().insert("featureops-confirm", yes);
         }
         unary(self.channel.clone(), request)
             .await

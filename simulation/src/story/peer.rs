@@ -95,6 +95,7 @@ impl<'a> Peer<'a> {
             channel: story.block_on(async { network.channel() }),
             clock: story.environment.clock.clone(),
             authorization: None,
+            is_confirming: false,
         };
         let peer = Self {
             story,

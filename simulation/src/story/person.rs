@@ -33,6 +33,7 @@ pub struct Person<'a> {
     story: &'a Story,
     token: Option<String>,
     environment: Option<String>,
+    is_confirming: bool,
     /// To another node than the first.
     channel: Option<Channel>,
 }
@@ -43,6 +44,7 @@ impl<'a> Person<'a> {
             story,
             token: None,
             environment: None,
+            is_confirming: false,
             channel: None,
         }
     }
@@ -81,6 +83,14 @@ impl<'a> Person<'a> {
         }
     }
 
+    /// This person, who confirms every destructive write in advance. It suits a story that takes random steps.
+    pub fn confirming(&self) -> Self {
+        Self {
+            is_confirming: true,
+            ..self.clone()
+        }
+    }
+
     /// The secret with which this person signs in to the console.
     pub fn secret(&self) -> Option<&str> {
         self.token.as_deref()
@@ -95,6 +105,7 @@ impl<'a> Person<'a> {
                 .iter()
                 .map(|name| format!("--environment={name}")),
         );
+        arguments.extend(self.is_confirming.then(|| "--yes".to_owned()));
 
         arguments.extend(shlex::split(line).expect("the command's quotes should match"));
         arguments
@@ -193,6 +204,7 @@ impl<'a> Person<'a> {
             channel: self.channel(),
             clock: self.story.environment.clock.clone(),
             authorization: self.token.as_ref().map(bearer),
+            is_confirming: self.is_confirming,
         }
     }
 }

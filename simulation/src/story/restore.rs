@@ -56,25 +56,19 @@ async fn in_no_time<T>(work: impl Future<Output = T>) -> T {
 }
 
 impl Story {
-    /// Backs the cluster up, and replaces its node by one that `restore --hold` has made of the backup. Once in a story.
+    /// Backs the cluster up, and replaces its node by one that `restore` has made of the backup. Once in a story.
     pub fn restore_with_hold(&self, admin: &Person<'_>) {
         let file = self.folder.path().join("story.fobackup");
         let path = file.to_string_lossy().into_owned();
         let path = shlex::try_quote(&path).expect("a path has no null byte");
-        admin.run(&format!(
-            "backup create {path} --with-unit-key --with-history"
-        ));
+        admin.run(&format!("backup create {path}"));
 
-        let options = Options {
-            holds_automation: true,
-            ..Options::default()
-        };
         let disk = MemoryDisk::default();
-        self.restore_onto(&disk, file, options);
+        self.restore_onto(&disk, file, Options::default());
         self.restart_on(disk);
     }
 
-    /// Replaces the node by one that was restored from a backup file, and runs it for `span`. Once in a story.
+    /// Replaces the node by one that was restored from a backup file without a hold, and runs it for `span`. Once in a story.
     /// Returns what a crash would have left on its disk, before each of its syncs.
     pub fn restore_and_keep_crashes(&self, file: PathBuf, span: Duration) -> Vec<MemoryDisk> {
         let watched: Arc<Mutex<Option<MemoryDisk>>> = Arc::default();
@@ -91,7 +85,11 @@ impl Story {
         };
 
         let disk = MemoryDisk::new(Arc::new(before_sync));
-        self.restore_onto(&disk, file, Options::default());
+        let options = Options {
+            skips_hold: true,
+            ..Options::default()
+        };
+        self.restore_onto(&disk, file, options);
         watched.lock().replace(disk.clone());
         self.restart_on(disk);
         self.wait(span);

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use featureops_proto::ErrorCode;
 use hyper_util::rt::TokioIo;
+use tonic::metadata::MetadataValue;
 use tonic::transport::{Channel, Endpoint, Uri};
 use tonic::{Code, Request, Response, Status};
 use tonic_types::StatusExt as _;
@@ -185,6 +186,10 @@ impl Caller {
                 .metadata_mut()
                 .insert("featureops-principal", principal);
         }
+
+        // The workloads mean each of their writes, whatever another one has under way.
+        let yes = MetadataValue::from_static("yes");
+        request.metadata_mut().insert("featureops-confirm", yes);
 
         self.trace.note("ask", format_args!("{} {what}", self.name));
         self.was_own_fault = false;

@@ -70,6 +70,8 @@ pub struct Assignment {
 pub struct Rollout {
     pub flag: String,
     pub kind: Kind,
+    /// Harm turns on the kill switch. Otherwise the rollout has the default, and is undone.
+    pub trips: bool,
     pub stages: Vec<RolloutStage>,
     /// A person's acknowledged actions, in order.
     pub actions: Vec<Action>,
@@ -181,12 +183,20 @@ async fn start(client: &mut Client, kind: Kind, number: usize) -> Option<Rollout
         ..Default::default()
     };
 
+    let trips = !number.is_multiple_of(2);
+    let on_harm = if trips {
+        v1::OnHarm::Trip
+    } else {
+        v1::OnHarm::Unspecified
+    };
+
     let rollout = v1::Rollout {
         name: client.name("rollouts", &flag),
         variant: VARIANT.to_owned(),
         stages: stages.into(),
         guardrails: vec![guardrail],
         no_default_guardrails: true,
+        on_harm: on_harm.into(),
         ..Default::default()
     };
 
@@ -203,6 +213,7 @@ async fn start(client: &mut Client, kind: Kind, number: usize) -> Option<Rollout
     Some(Rollout {
         flag,
         kind,
+        trips,
         stages: stages.into(),
         actions,
         assignments,

@@ -95,7 +95,7 @@ class NodeTest(unittest.TestCase):
         options = f"--data data --anonymous-evaluation {cls.anonymous} {cls.options}".split()
         cls.node = Node(cls.enterClassContext(ExitStack()), *options).start()
         cls.port, cls.url = int(cls.node.address.rpartition(":")[2]), cls.node.url
-        cls.node.read("metric set orders --kind count")
+        cls.node.read("metric set orders --kind count --direction higher")
         cls.node.create_token("root", "--role admin")
         cls.token = cls.node.create_token("shop", "--role evaluate --role track")
 

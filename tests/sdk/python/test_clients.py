@@ -22,8 +22,8 @@ class Clients(NodeTest):
     def test_a_limited_token_and_a_bootstrap_hold_only_client_flags(self) -> None:
         self.node.read("flag create banner --client")
         self.node.read("flag create fraud-limit --variant low=700")
-        limited = self.node.read("token create site --role browser --client-flags")["secret"]
-        unlimited = self.node.read("token create old-site --role browser")["secret"]
+        limited = self.node.read("token create site --role browser")["secret"]
+        unlimited = self.node.read("token create intranet --role browser --client-flags=false")["secret"]
 
         def keys(token: str) -> list[str]:
             return [flag["key"] for flag in self.post(BULK, USER, token)["flags"]]

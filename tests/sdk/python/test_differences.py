@@ -98,7 +98,7 @@ class Changes:
         else:
             key = self.rng.choice(sorted(set(LEAVES) - self.archived))
             self.archived.add(key)
-            self.node.read(f"flag archive {key}")
+            self.node.read(f"flag archive {key} --yes")
 
     def switch_trip(self) -> None:
         key = min(self.tripped, default=self.rng.choice(BASES))

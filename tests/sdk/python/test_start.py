@@ -1,11 +1,13 @@
 """What fails a provider's start, and how it starts and serves while no server answers."""
 
 import json
+import os
 import stat
 import tempfile
 import time
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from openfeature import api
 from openfeature.evaluation_context import EvaluationContext
@@ -43,6 +45,15 @@ class Start(NodeTest):
         api.add_handler(ProviderEvent.PROVIDER_ERROR, lambda details: codes.append(details.error_code))
         api.set_provider(self.provider(token="fo_mistyped"))
         wait_for_value(lambda: codes, [ErrorCode.PROVIDER_NOT_READY])
+
+    def test_a_netrc_file_does_not_replace_the_token(self) -> None:
+        self.node.read(f"flag set beside-netrc {NORWAY}")
+        netrc = self.file.with_name("netrc")
+        netrc.write_text("default login builder password for-packages\n")
+        self.enterContext(patch.dict(os.environ, NETRC=str(netrc)))
+        for in_process in (False, True):
+            self.connect(in_process=in_process)
+            self.assertEqual(for_norway("beside-netrc"), "new")
 
     def test_another_provider_cannot_evaluate_in_its_place(self) -> None:
         self.assertRaisesRegex(TypeError, "unexpected keyword argument 'local'", self.provider, local=object())
@@ -120,7 +131,7 @@ class Start(NodeTest):
     def test_an_export_serves_what_it_can_and_is_never_replaced(self) -> None:
         self.node.read(f"flag set exported {NORWAY}")
         self.experiment("hashed")
-        export, node = json.dumps(self.node.read("flag export")), self.relay("down")
+        export, node = json.dumps(self.node.read("flag export --yes")), self.relay("down")
         self.file.write_text(export)
         self.node.read("trip exported --reason test")
         self.connect(node.url, in_process=True, rules_file=self.file)

@@ -127,7 +127,7 @@ class UserSetsTest(NodeTest):
     def test_the_file_provider_keeps_a_visitors_variant_and_lists_tracked_events(self):
         flag = self.experiment("tested")
         file = Path(self.enterContext(tempfile.TemporaryDirectory()), "flags.json")
-        file.write_text(json.dumps(self.node.read("flag export")))
+        file.write_text(json.dumps(self.node.read("flag export --yes")))
         with self.assertRaisesRegex(ValueError, "--for-tests"):
             FeatureOpsFileProvider(file)
 

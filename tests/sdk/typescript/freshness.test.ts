@@ -12,7 +12,7 @@ import { eventually, folder, Node, unusedUrl, users } from "./harness.js";
 const node = await Node.start("--role evaluate --role track");
 const { connect, connected } = applications(node);
 /** This token may not read the rules. */
-const unsynced = await node.createToken("unsynced --role browser --in production");
+const unsynced = await node.createToken("unsynced --role browser --client-flags=false --in production");
 const EVALUATE = "/ofrep/v1/evaluate";
 
 describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
@@ -199,7 +199,7 @@ describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
     const served = await serve(flag, users(flag, 10));
     assert.deepEqual([await serve(flag, users(flag, 10)), relay.requests(EVALUATE) - before], [served, 0]);
     const overridden = served["linked-0"] === "a" ? "b" : "a";
-    await own.cli(`flag set ${flag} --update --rule targetingKey="linked-0"->${overridden}`);
+    await own.cli(`flag set ${flag} --update --rule targetingKey="linked-0"->${overridden} --yes`);
     await eventually(() => serve(flag, ["linked-0"]), { "linked-0": overridden });
   });
 
@@ -214,7 +214,7 @@ describe("the Node.js provider's freshness", { concurrency: 5 }, () => {
 
   test("reads an export as far as it is exact, and survives a broken file", async (t) => {
     const [flag, split] = [await node.launched("exported", '--rule plan="team"->a'), await node.experiment("exported-split")];
-    const [rulesFile, exported, relay] = [`${folder}/export.json`, JSON.stringify(await node.cli("flag export")), await node.relay("down")];
+    const [rulesFile, exported, relay] = [`${folder}/export.json`, JSON.stringify(await node.cli("flag export --yes")), await node.relay("down")];
     writeFileSync(rulesFile, exported);
     const { provider, client, serve } = await connected(t, { url: relay.url, inProcess: true, rulesFile });
     assert.deepEqual([await client.getStringValue(flag, "fallback", { plan: "team" }), await serve(split, ["ada"])], ["a", { ada: "fallback" }]);

@@ -113,7 +113,7 @@ export class Node {
   static async start(roles: string, options = ""): Promise<Node> {
     const node = new Node();
     node.url = await node.launch("serve", `--anonymous-evaluation none --set log_filter=error ${options}`);
-    await eventually(() => node.cli("metric set orders --kind count").then(Boolean, String), true);
+    await eventually(() => node.cli("metric set orders --kind count --direction higher").then(Boolean, String), true);
     node.env.FEATUREOPS_TOKEN = await node.createToken("root --role admin");
     node.token = await node.createToken(`shop ${roles}`);
     return node;

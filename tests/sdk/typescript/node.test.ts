@@ -20,7 +20,7 @@ const node = await Node.start("--role evaluate --role track");
 const run = promisify(execFile);
 const { connect, connected } = applications(node);
 /** This token may not read the rules, so its providers have only last known values in an outage. */
-const token = await node.createToken("unsynced --role browser --in production");
+const token = await node.createToken("unsynced --role browser --client-flags=false --in production");
 
 describe("the Node.js provider", { concurrency: 4 }, () => {
   test("serves last known values and emits events through an outage", async (t) => {

@@ -7,7 +7,7 @@ import { Node, type Served, users } from "./harness.js";
 import type { Shop } from "./page.js";
 
 const [bundle] = buildSync({ entryPoints: [new URL("page.js", import.meta.url).pathname], bundle: true, write: false }).outputFiles;
-const node = await Node.start("--role browser --in production");
+const node = await Node.start("--role browser --client-flags=false --in production");
 
 function launch(): Shop {
   // Its timers are numbers.

@@ -15,7 +15,7 @@ const [bundle] = buildSync({ entryPoints: [new URL("page.js", import.meta.url).p
 const site = await listen(
   createServer((request, response) => response.end(request.url === "/page.js" ? bundle.text : '<!doctype html><script src="/page.js"></script>')),
 );
-const node = await Node.start("--role browser --in production", `--cors-origin ${site}`);
+const node = await Node.start("--role browser --client-flags=false --in production", `--cors-origin ${site}`);
 
 describe("the browser provider", { concurrency: 3 }, async () => {
   const browser = await chromium.launch({ executablePath: process.env.CHROMIUM, chromiumSandbox: process.getuid?.() !== 0 });

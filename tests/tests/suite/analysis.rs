@@ -286,7 +286,7 @@ fn decisions_follow_the_stated_criteria() {
     assert_eq!(
         decided(
             &arms((2_000, 200), better),
-            &["--guardrail", "cost=0.000001"]
+            &["--guardrail", "cost=0.000001", "--higher-is-better", "cost"]
         ),
         "keep_running"
     );
@@ -421,7 +421,7 @@ fn what_is_wrong_with_a_file_is_said_by_name() {
     );
     desk.refuses(
         "has no column 'cost'",
-        &shop_with(&file, &[&paid[..], &["--guardrail", "cost"]].concat()),
+        &shop_with(&file, &[&paid[..], &["--guardrail", "cost:lower"]].concat()),
     );
 
     let one = desk.file("one.csv", "arm,paid\na,1\na,0\n");

@@ -54,7 +54,11 @@ fn a_file_says_the_same_however_it_was_written() {
         first
     );
 
-    // Through a pipe.
+    assert_eq!(through_a_pipe(&plain), first);
+}
+
+/// The report on a table that `analyze` reads from standard input.
+fn through_a_pipe(table: &str) -> Value {
     let mut child = Command::new(binary::featureops())
         .args(shop_with("-", &[&METRICS[..], &["-o", "json"]].concat()))
         .stdin(Stdio::piped())
@@ -66,14 +70,24 @@ fn a_file_says_the_same_however_it_was_written() {
         .stdin
         .take()
         .unwrap()
-        .write_all(plain.as_bytes())
+        .write_all(table.as_bytes())
         .unwrap();
 
-    let ended = child.wait_with_output().unwrap();
-    assert_eq!(
-        serde_json::from_slice::<Value>(&ended.stdout).unwrap(),
-        first
-    );
+    serde_json::from_slice(&child.wait_with_output().unwrap().stdout).unwrap()
+}
+
+#[test]
+fn repeated_users_block_a_pipe_as_they_block_a_file() {
+    let desk = Desk::new();
+    let plain = shop();
+    let (_, rows) = plain.split_once('\n').unwrap();
+    let repeated = format!("{plain}{}", rows.repeat(3));
+
+    let report = through_a_pipe(&repeated);
+    let file = desk.file("repeated.csv", &repeated);
+
+    assert_eq!(report["decisions"][0]["decision"], "blocked");
+    assert_eq!(report, desk.json(&shop_with(&file, &METRICS)));
 }
 
 #[test]

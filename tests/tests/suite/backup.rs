@@ -150,14 +150,7 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
         let folder = old.beside("backups");
         fs::create_dir(&folder).unwrap();
         let made = old
-            .ask(&[
-                "backup",
-                "create",
-                folder.to_str().unwrap(),
-                "--with-unit-key",
-                "-o",
-                "json",
-            ])
+            .ask(&["backup", "create", folder.to_str().unwrap(), "-o", "json"])
             .unwrap();
 
         let manifest = json(&made);
@@ -194,7 +187,7 @@ fn a_new_cluster_begins_where_the_backup_was_taken_and_the_old_one_goes_on() {
             .unwrap();
 
         assert!(
-            asked.contains("with the unit key, without the history"),
+            asked.contains("with the unit key, with the history"),
             "{asked}"
         );
 
@@ -399,15 +392,15 @@ async fn two_backups(site: &Site) -> (PathBuf, PathBuf) {
     prepare(&site.client()).await.unwrap();
     let with = site.beside("with.fobackup");
     let without = site.beside("without.fobackup");
+    site.ask(&["backup", "create", with.to_str().unwrap()])
+        .unwrap();
     site.ask(&[
         "backup",
         "create",
-        with.to_str().unwrap(),
-        "--with-unit-key",
+        without.to_str().unwrap(),
+        "--with-unit-key=false",
     ])
     .unwrap();
-    site.ask(&["backup", "create", without.to_str().unwrap()])
-        .unwrap();
     assert!(node.drain().await.unwrap().success());
     (with, without)
 }

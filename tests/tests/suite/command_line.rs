@@ -76,7 +76,10 @@ fn flags_and_exit_codes() {
         // A dry run says what would be, and nothing is.
         line.ends(3, &["flag", "get", "banner"]);
         line.ends(0, &[SET, &["--default", "off", "--safe", "off"]].concat());
-        line.ends(8, &[SET, &["--default", "nowhere"]].concat());
+        line.ends(
+            8,
+            &[SET, &["--default", "nowhere", "--safe", "off"]].concat(),
+        );
         line.ends(2, &["flag", "set", "banner", "--no-such-option"]);
         line.ends(2, &["flag", "get", "Not A Key"]);
 

@@ -140,6 +140,8 @@ impl Release {
                 backup.to_str().unwrap(),
                 "--data",
                 site.data.to_str().unwrap(),
+                // The release's answers have no freeze.
+                "--hold=false",
             ],
         );
         site
@@ -416,6 +418,12 @@ fn assert_assignments_and_history(release: &Release, site: &Site) {
                 no_exposure: true,
                 ..EvaluateRequest::default()
             };
+
+            let mut request = tonic::Request::new(request);
+            if let Ok(secret) = std::fs::read_to_string(site.beside("tokens/root.token")) {
+                let bearer = format!("Bearer {}", secret.trim()).parse().unwrap();
+                request.metadata_mut().insert("authorization", bearer);
+            }
 
             let answer = evaluation.evaluate(request).await.unwrap().into_inner();
             assert_eq!(

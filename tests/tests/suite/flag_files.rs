@@ -77,8 +77,7 @@ fn live_flags_survive_what_cannot_be_imported() {
         );
 
         let file = line.file("f.yaml", &text);
-        line.says(0, "1 flag cannot trip", &["flag", "import", &file]);
-        line.says(0, "can never bucket", &["flag", "import", &file, "--safe", "default"]);
+        line.says(0, "can never bucket", &["flag", "import", &file]);
         line.says(0, "never-buckets", &["flag", "lint"]);
         let before = line.json(0, &["flag", "get", "cart"]);
         assert_eq!([&before["description"], &before["safeVariant"]], ["Cart", "off"]);
@@ -90,7 +89,8 @@ fn live_flags_survive_what_cannot_be_imported() {
         );
 
         line.says(8, "custom strategy 'moon'", &["flag", "import", &export, "--prune"]);
-        line.says(0, "Unleash: 1 skipped", &["flag", "import", &export]);
+        line.says(8, "--strict=false", &["flag", "import", &export]);
+        line.says(0, "Unleash: 1 skipped", &["flag", "import", &export, "--strict=false"]);
         line.says(
             8,
             "no variants",

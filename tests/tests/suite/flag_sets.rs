@@ -391,7 +391,7 @@ fn a_test_table_and_a_lint_end_as_they_should() {
         line.says(0, "nothing found", &["flag", "lint", "--strict", "banner"]);
         let found = line.json(0, &["flag", "lint", "shadowed"]);
         let codes: Vec<&str> = found["findings"].as_array().unwrap().iter().map(|finding| finding["code"].as_str().unwrap()).collect();
-        assert_eq!(codes, ["no-default", "no-safe", "rule-never-matches"]);
+        assert_eq!(codes, ["no-default", "rule-never-matches"]);
 
         // Without a server there is still a file.
         drop(node);
@@ -548,7 +548,7 @@ fn flags_that_rest_on_another_and_units_that_are_forced() {
         line.says(
             0,
             "its prerequisites are replaced",
-            &["flag", "import", &file],
+            &["flag", "import", &file, "--overwrite"],
         );
 
         assert!(explain("country=FR").contains("on = true"));

@@ -75,11 +75,7 @@ fn restoring_a_backup_without_tokens_warns() {
     let _node = runtime().block_on(site.start()).unwrap();
     let line = Line(&site);
     let [file, data] = ["plain", "restored"].map(|name| site.beside(name).display().to_string());
-    line.says(
-        0,
-        "not encrypted",
-        &["backup", "create", &file, "--with-unit-key"],
-    );
+    line.says(0, "not encrypted", &["backup", "create", &file]);
     line.says(
         0,
         "authentication is OFF",
@@ -109,7 +105,6 @@ fn an_encrypted_backup_restores_only_with_its_passphrase_and_keeps_authenticatio
             "backup",
             "create",
             &file,
-            "--with-unit-key",
             &option("two words\r\n"),
             "--token",
             &root,

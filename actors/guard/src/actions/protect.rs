@@ -17,11 +17,12 @@ use featureops_proto::v1::{
 use prost::Message as _;
 
 use crate::ALL_TRAFFIC;
-use crate::actions::record::{ENGINE, MAX_FINDINGS, POLICY, VERSION, render};
+use crate::actions::record::{ENGINE, MAX_FINDINGS, POLICY, VERSION, last_rollout, render};
 use crate::actions::{course, harms, record};
 use crate::checks::harm::{Harm, Verdict};
 use crate::checks::judge::judge;
 use crate::checks::shift;
+use crate::checks::sources::OUTSIDE_ROLLOUT;
 use crate::data::periods::{GRACE_PERIODS, HORIZON, LASTING_DOUBT_PERIODS};
 use crate::data::readings::{reading, with_all_traffic};
 use crate::report::{reasons, rollout_notice};
@@ -98,6 +99,16 @@ fn judge_all_traffic(inputs: &GuardInputs) -> Verdict {
 impl Assessment {
     fn harms(&self) -> impl Iterator<Item = &Harm> {
         self.verdicts.iter().flat_map(|(_, verdict)| &verdict.harms)
+    }
+
+    /// Whether harm calls for a rollback only among the users of the flag's other rules, whom an undo would not help.
+    #[must_use]
+    pub fn spares_rollout(&self) -> bool {
+        let mut rollbacks = self
+            .harms()
+            .filter(|harm| harm.action == GuardAction::Rollback)
+            .peekable();
+        rollbacks.peek().is_some() && rollbacks.all(|harm| harm.caveat == OUTSIDE_ROLLOUT)
     }
 
     /// Whether a metric is getting worse fast enough that it may soon cross its limit.
@@ -314,11 +325,9 @@ fn of_harm(verdict: &Verdict, lead: &Harm, action: GuardAction) -> GuardDecision
     }
 }
 
-fn rollback_restores_share(inputs: &GuardInputs) -> bool {
-    inputs
-        .stage
-        .as_ref()
-        .is_some_and(|stage| stage.undo_basis_points.is_some())
+/// The share to which a rollback returns the rollout. `None` if a rollback turns on the kill switch.
+fn undo_share(inputs: &GuardInputs) -> Option<u32> {
+    last_rollout(inputs)?.undo_basis_points
 }
 
 /// Chooses the strongest reduction of traffic that the findings call for. It prefers one that needs no approval.
@@ -356,8 +365,8 @@ fn reduce(inputs: &GuardInputs, assessment: &Assessment) -> Option<GuardDecision
     let is_own =
         |stage: &GuardStage| [ALL_TRAFFIC, &stage.variant].contains(&harm.reading.variant.as_str());
     let undo = action == GuardAction::Rollback
-        && rollback_restores_share(inputs)
-        && inputs.stage.as_ref().is_some_and(is_own);
+        && undo_share(inputs).is_some()
+        && last_rollout(inputs).is_some_and(is_own);
     Some(GuardDecision {
         undo,
         ..of_harm(verdict, harm, action)
@@ -498,7 +507,7 @@ fn steps(inputs: &GuardInputs, assessment: &Assessment) -> Vec<Step> {
 
         Some((
             GuardDecision {
-                undo: rollback_restores_share(inputs),
+                undo: undo_share(inputs).is_some(),
                 ..guard
             },
             reason,
@@ -579,11 +588,7 @@ fn record(inputs: GuardInputs, (guard, reason): Step) -> Option<Decision> {
         } else {
             grown
         },
-        weights_after: match inputs
-            .stage
-            .as_ref()
-            .and_then(|stage| stage.undo_basis_points)
-        {
+        weights_after: match undo_share(&inputs) {
             Some(share) if guard.undo => record::at_share(&inputs, share),
             _ if is_rollback => after.collect(),
             _ => before,
@@ -679,6 +684,7 @@ fn trimmed(inputs: &GuardInputs, guard: &GuardDecision, others: bool) -> GuardIn
         rejected: inputs.rejected.clone(),
         gate: inputs.gate.iter().take(MAX_FINDINGS).cloned().collect(),
         stage: inputs.stage.clone(),
+        completed_stage: inputs.completed_stage.clone(),
         totals_checks: inputs
             .totals_checks
             .iter()

@@ -2,8 +2,8 @@
 
 use featureops_detection::canary::next_stage;
 use featureops_proto::v1::{
-    Decision, GuardAction, GuardArm, GuardDecision, GuardInputs, GuardTurn, Number, Sentence,
-    decision,
+    Decision, GuardAction, GuardArm, GuardDecision, GuardInputs, GuardStage, GuardTurn, Number,
+    Sentence, decision,
 };
 
 use crate::actions::course;
@@ -16,6 +16,11 @@ pub(crate) const POLICY: &str = "guard/7";
 pub(crate) const VERSION: u32 = 7;
 pub(crate) const ENGINE: &str = "detection/1";
 pub(crate) const MAX_FINDINGS: usize = 16;
+
+/// The rollout that runs, or the completed one that a rollback undoes.
+pub(crate) fn last_rollout(inputs: &GuardInputs) -> Option<&GuardStage> {
+    inputs.stage.as_ref().or(inputs.completed_stage.as_deref())
+}
 
 /// Builds the record of a decision from its findings: the new traffic split, the figures and the explanation.
 pub(crate) fn render(inputs: GuardInputs, mut guard: GuardDecision) -> Option<Decision> {
@@ -150,7 +155,7 @@ fn split_after(inputs: &GuardInputs, guard: &mut GuardDecision, variant: &str) -
         let is_named = arm.variant == variant;
         let after = match action {
             GuardAction::Rollback if !guard.undo => 0,
-            GuardAction::Rollback => match inputs.stage.as_ref() {
+            GuardAction::Rollback => match last_rollout(inputs) {
                 Some(stage) if stage.variant == arm.variant => {
                     stage.undo_basis_points().min(arm.basis_points)
                 }
@@ -187,12 +192,7 @@ fn split_after(inputs: &GuardInputs, guard: &mut GuardDecision, variant: &str) -
 
 /// The arms' shares once the rollout's variant has this one.
 pub(crate) fn at_share(inputs: &GuardInputs, share: u32) -> Vec<u32> {
-    let is_own = |variant: &str| {
-        inputs
-            .stage
-            .as_ref()
-            .is_some_and(|stage| stage.variant == variant)
-    };
+    let is_own = |variant: &str| last_rollout(inputs).is_some_and(|stage| stage.variant == variant);
     let of_arm = |(at, arm): (usize, &GuardArm)| match at {
         0 => 10_000_u32.saturating_sub(share),
         _ if is_own(&arm.variant) => share,

@@ -37,6 +37,8 @@ const SHARED_BREACH_RISE_BASIS_POINTS: u32 = 10_000;
 const SHARED_BREACH_FALL_BASIS_POINTS: u32 = 5_000;
 const SMALL_SHARE: u32 = 500;
 const NOT_RANDOMIZED: &str = "rules serve the variants to different users";
+pub(crate) const OUTSIDE_ROLLOUT: &str =
+    "only the users of other rules show it, and not those of the rollout";
 
 #[derive(Clone, Copy)]
 struct Assembler<'a> {
@@ -486,8 +488,7 @@ impl Assembler<'_> {
         // These users had the variant before the rollout. If the variant is at fault, the rollout's own split shows it.
         let is_outside_rollout = is_split && situation.is_rollout;
         if is_outside_rollout && let Some(series) = series.as_mut() {
-            "only the users of other rules show it, and not those of the rollout"
-                .clone_into(&mut series.caveat);
+            OUTSIDE_ROLLOUT.clone_into(&mut series.caveat);
         }
 
         found.extend(series.map(|series| GuardSeries {

@@ -351,6 +351,14 @@ pub fn next_steps(incident: &Incident) -> Vec<Step> {
         )));
     }
 
+    let is_undone = last_applied(incident).is_some_and(|last| last.undo);
+    if is_undone && incident.recovery() == Recovery::NotRecovered {
+        next.push(on_flag(
+            "If users who had the variant before the rollout suffer too, use the kill switch",
+            format!("trip {flag} --reason TEXT"),
+        ));
+    }
+
     let is_shared = flag.is_empty() || matches!(turn, GuardTurn::StepBack | GuardTurn::Suspect);
     if is_shared || incident.recovery() == Recovery::NotRecovered {
         let changes = incident

@@ -1,5 +1,6 @@
 //! Proposes guardrails from the names of the series that carry a flag, and knows the units of common ones.
 
+use featureops_proto::internal::series::is_latency;
 use featureops_proto::v1::GuardRule;
 use featureops_proto::v1::guard_rule::{OnMissing, Source};
 
@@ -174,20 +175,15 @@ pub fn guardrails(series: &[(String, f64)]) -> Vec<GuardRule> {
     };
 
     let names = || series.iter().map(|(name, _)| name.as_str());
-    let is_latency = |name: &&str| {
-        !name.ends_with(".error")
-            && (name.contains("duration")
-                || name.contains("latency")
-                || seconds_per_unit(name).is_some())
-    };
-
-    let latencies = names().filter(is_latency).map(|name| GuardRule {
-        limit_basis_points: LATENCY_LIMIT_BASIS_POINTS,
-        minimum_change: seconds_per_unit(name).map_or(0.0, |unit| {
-            (1e3 * MIN_LATENCY_CHANGE_SECONDS / unit).round() / 1e3
-        }),
-        ..rule(name)
-    });
+    let latencies = names()
+        .filter(|name| is_latency(name))
+        .map(|name| GuardRule {
+            limit_basis_points: LATENCY_LIMIT_BASIS_POINTS,
+            minimum_change: seconds_per_unit(name).map_or(0.0, |unit| {
+                (1e3 * MIN_LATENCY_CHANGE_SECONDS / unit).round() / 1e3
+            }),
+            ..rule(name)
+        });
 
     let errors = names()
         .filter(|name| name.ends_with(".error") && has_direction(name.trim_end_matches(".error")))

@@ -114,6 +114,10 @@ impl State {
             C::StopExperiment(stop) => {
                 stop.serve.is_some() || is_strict && self.leaves_unsafe_default(environment, id)
             }
+            // The users whom a result counts decide which variant gains traffic and ships.
+            C::UpdateExperiment(update) => {
+                update.only_excluded_segments && !self.is_below_current_level()
+            }
             C::CloseEnrollment(_) => self.leaves_unsafe_default(environment, id),
             C::ChangeRollout(change) => self.rollout_step_raises(change, environment, id),
             C::ChangeCampaign(change) => self.campaign_step_raises(change, environment, id),
@@ -141,7 +145,6 @@ impl State {
             C::SetMetric(_)
             | C::ChangeAddedMetrics(_)
             | C::CreateExperiment(_)
-            | C::UpdateExperiment(_)
             | C::DiscardExperiment(_)
             | C::SetLayer(_)
             | C::DeleteLayer(_) => false,

@@ -7,7 +7,7 @@ use featureops_proto::log::{
     ChangeCampaign, ChangeRecord, Entry, ScheduleRecord, SetMetric, change_campaign,
 };
 use featureops_proto::v1::{
-    Campaign, CleanupDecision, Environment, Experiment, ExperimentGuard, GuardRule, Holdout,
+    Campaign, CleanupDecision, Environment, Experiment, ExperimentGuard, Flag, GuardRule, Holdout,
     Incident, campaign, schedule,
 };
 use prost::Message as _;
@@ -19,7 +19,7 @@ use crate::effect::Effect;
 use crate::experiments::layers::is_held;
 use crate::flags::above;
 use crate::flags::environments::generation;
-use crate::flags::segments::User;
+use crate::flags::segments::{User, named_by_flag};
 use crate::replay::levels;
 use crate::state::key;
 
@@ -139,6 +139,13 @@ impl State {
         records.filter_map(|record| record.definition.as_ref())
     }
 
+    /// Whether a definition uses a segment, directly or indirectly. A schedule may name one that does not exist yet.
+    fn uses_segment(&self, environment: &str, flag: &Flag, segment: &str) -> bool {
+        let is_named = named_by_flag(flag).any(|named| named == segment);
+        (is_named && !self.is_below_current_level())
+            || self.segments_asked(environment, [flag]).contains(segment)
+    }
+
     /// The flags whose pending schedules will use a segment, directly or indirectly.
     pub fn flags_scheduled_with<'s>(
         &'s self,
@@ -156,8 +163,7 @@ impl State {
                 let schedule::Action::Change(change) = schedule.action.as_ref()? else {
                     return None;
                 };
-                self.segments_asked(environment, &change.flag)
-                    .contains(segment)
+                self.uses_segment(environment, change.flag.as_ref()?, segment)
                     .then(|| schedule.flag.clone())
             })
     }

@@ -4,7 +4,7 @@ use featureops_proto::log::{ChangeRecord, ScheduleRecord};
 use featureops_proto::v1::schedule::State as Phase;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::token_dependent::Kind;
-use featureops_proto::v1::{RelayStatus, TokenDependent, change_request};
+use featureops_proto::v1::{Principal, RelayStatus, TokenDependent, change_request};
 use featureops_proto::{Collection, Name};
 
 use crate::State;
@@ -18,13 +18,29 @@ impl State {
     /// Whether neither the author nor the approver of a pending schedule still has the right to make its change.
     pub(crate) fn lacks_rights(&self, record: &ScheduleRecord) -> bool {
         let flag = flag_of(record);
+        let may = |who: &Principal, role: Role| {
+            !record.replaced_tokens.contains(&who.id) && self.may(who, role, &flag)
+        };
         let author = record.author.clone().unwrap_or_default();
         let is_approved = record
             .approver
             .as_ref()
-            .is_some_and(|approver| self.may(approver, Role::Approve, &flag));
+            .is_some_and(|approver| may(approver, Role::Approve));
 
-        !self.may(&author, Role::Edit, &flag) && !is_approved && !self.is_withdrawal(record)
+        !may(&author, Role::Edit) && !is_approved && !self.is_withdrawal(record)
+    }
+
+    /// The pending schedules that rest on the rights of the token `id`.
+    pub(crate) fn schedules_resting_on<'s>(
+        &'s self,
+        id: &'s str,
+    ) -> impl Iterator<Item = &'s ScheduleRecord> {
+        self.schedules.all().filter(move |record| {
+            let mut people = record.author.iter().chain(&record.approver);
+            record.state() == Phase::Pending
+                && people.any(|who| who.id == id)
+                && record.replaced_tokens.iter().all(|replaced| replaced != id)
+        })
     }
 
     /// Whether the schedule of this name would fail now, because the token behind it has lost its rights.
@@ -47,27 +63,16 @@ impl State {
             ..TokenDependent::default()
         };
 
-        let schedules = self
-            .schedules
-            .all()
-            .filter(|record| record.state() == Phase::Pending)
-            .filter(|record| {
-                record
-                    .author
-                    .iter()
-                    .chain(&record.approver)
-                    .any(|who| who.id == id)
-            })
-            .map(|record| TokenDependent {
-                kind: Kind::Schedule.into(),
-                name: Name::format(&record.environment, Collection::Schedules, &record.schedule),
-                flag: flag_of(record).1,
-                time: record
-                    .definition
-                    .as_ref()
-                    .and_then(|schedule| schedule.time),
-                will_fail: self.lacks_rights(record),
-            });
+        let schedules = self.schedules_resting_on(id).map(|record| TokenDependent {
+            kind: Kind::Schedule.into(),
+            name: Name::format(&record.environment, Collection::Schedules, &record.schedule),
+            flag: flag_of(record).1,
+            time: record
+                .definition
+                .as_ref()
+                .and_then(|schedule| schedule.time),
+            will_fail: self.lacks_rights(record),
+        });
 
         let changes = self
             .all_stored::<ChangeRecord>()

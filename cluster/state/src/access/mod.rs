@@ -11,4 +11,4 @@ pub(crate) mod oversight;
 pub mod teams;
 pub(crate) mod tokens;
 pub mod uses;
-mod widening;
+pub(crate) mod widening;

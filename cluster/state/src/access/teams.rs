@@ -42,6 +42,17 @@ fn has_address(id: &str, address: &str) -> bool {
         || (address.contains(['\'', '+']) && id == person::provider_id(&address, true, fingerprint))
 }
 
+/// Whether a team's member or reviewer is the token with this id, by its name or its address.
+pub(crate) fn stands_for(name: &str, id: &str) -> bool {
+    if name.starts_with(GROUP) {
+        return false;
+    }
+    if name.contains('@') {
+        return has_address(id, name);
+    }
+    name == id
+}
+
 impl Resource for Team {
     const COLLECTION: &'static str = "teams";
     const LEVEL: u32 = LEVEL;
@@ -259,8 +270,7 @@ impl State {
             Some(group) => self
                 .token_of(who)
                 .is_some_and(|token| token.groups.iter().any(|token_group| token_group == group)),
-            None if name.contains('@') => has_address(&who.id, name),
-            None => name == who.id,
+            None => stands_for(name, &who.id),
         }
     }
 
@@ -275,6 +285,19 @@ impl State {
         };
         self.stored_in::<Team>(CLUSTER, "")
             .filter(|stored_team| has(&stored_team.value))
+            .map(|stored_team| stored_team.id)
+            .collect()
+    }
+
+    /// The ids of the teams that list a token itself, and not only one of its groups.
+    #[must_use]
+    pub fn teams_listing(&self, id: &str) -> Vec<String> {
+        let lists = |team: &Team| {
+            let mut names = team.members.iter().chain(&team.reviewers);
+            names.any(|name| stands_for(name, id))
+        };
+        self.stored_in::<Team>(CLUSTER, "")
+            .filter(|stored_team| lists(&stored_team.value))
             .map(|stored_team| stored_team.id)
             .collect()
     }

@@ -17,7 +17,7 @@ use crate::replay::levels;
 use crate::state::Key;
 
 /// The variant that a rollback gives to everyone.
-pub(super) fn safe_variant(flag: &Flag) -> Option<&String> {
+pub(crate) fn safe_variant(flag: &Flag) -> Option<&String> {
     flag.safe_variant.as_ref().or_else(|| off_variant(flag))
 }
 
@@ -31,7 +31,7 @@ pub(super) fn starts_safe(flag: &Flag) -> bool {
 }
 
 /// The definition with the fields that a scheduled change writes.
-fn as_scheduled(present: &Flag, change: &ScheduledChange) -> Flag {
+pub(crate) fn as_scheduled(present: &Flag, change: &ScheduledChange) -> Flag {
     let mut after = present.clone();
     let Some(written) = &change.flag else {
         return after;

@@ -790,7 +790,7 @@ impl State {
         .map(drop)
     }
 
-    fn store_change(
+    pub(super) fn store_change(
         &mut self,
         ctx: &Context,
         mut record: ChangeRecord,

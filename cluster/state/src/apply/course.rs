@@ -73,7 +73,9 @@ impl State {
                 return None;
             }
             let record = self.flags.get(flag)?;
-            self.in_day_after(record).zip(record.definition.as_ref())
+            self.in_day_after(record)
+                .or_else(|| self.completed_to_undo(record))
+                .zip(record.definition.as_ref())
         };
 
         let found = self
@@ -256,8 +258,7 @@ impl State {
         }
     }
 
-    /// Marks a completed rollout as running again. This is done when a rollout is undone within a day of its
-    /// completion.
+    /// Marks a completed rollout as running again. This is done when a rollout is undone after its completion.
     fn reopen_completed(&mut self, flag: &Key) {
         let rollout = self
             .flag_mut(flag)
@@ -287,9 +288,15 @@ impl State {
         let alarm = alarm.filter(|decision| {
             decision.policy == ALARM_POLICY && self.feature_level() >= RELEASE_LEVEL
         });
+        let completed = || {
+            let record = self.flags.get(flag)?;
+            self.completed_to_undo(record)
+                .zip(record.definition.as_ref())
+        };
         let rollout = self
             .active_rollout(flag)
-            .filter(|(rollout, _)| rollout.on_harm() == OnHarm::Undo && rollout.undone.is_none());
+            .filter(|(rollout, _)| rollout.on_harm() == OnHarm::Undo && rollout.undone.is_none())
+            .or_else(completed);
         let Some((alarm, (rollout, definition))) = alarm.zip(rollout) else {
             return false;
         };
@@ -303,6 +310,7 @@ impl State {
 
         let name = alarm.name.clone();
         let reason = alarm.reason.clone();
+        self.reopen_completed(flag);
         self.define(flag, Some(definition));
         self.follow_rule(flag);
         self.mark_undone(ctx, flag, number, reason, effects);

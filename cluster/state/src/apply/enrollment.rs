@@ -56,7 +56,7 @@ impl State {
         Ok(self.experiment_done(number, effects))
     }
 
-    fn stop_enrolling(
+    pub(super) fn stop_enrolling(
         &mut self,
         ctx: &Context,
         number: u32,

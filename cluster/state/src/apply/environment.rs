@@ -312,7 +312,7 @@ impl State {
     }
 
     /// A flag of an import, with the fields that the import cannot express taken from the stored flag.
-    fn whole_flag(&self, c: &ImportFlags, given: &Flag, stored: Option<&Flag>) -> Flag {
+    pub(crate) fn whole_flag(&self, c: &ImportFlags, given: &Flag, stored: Option<&Flag>) -> Flag {
         if self.has_every_field(c) {
             return given.clone();
         }

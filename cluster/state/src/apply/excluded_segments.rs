@@ -11,6 +11,7 @@ use featureops_proto::v1::{ExcludedSegmentChange, Experiment};
 use super::{Context, Outcome, invalid, limit_reached, not_found, wrong_state};
 use crate::State;
 use crate::effect::Effect;
+use crate::experiments::optimizer::follow_up_end_ms;
 use crate::flags::check_etag;
 use crate::flags::segments::named_by_segment;
 use crate::state::{Key, key};
@@ -153,6 +154,9 @@ impl State {
             Phase::Stopped | Phase::Unspecified => format!("its result is final; {query}"),
             Phase::Tripped => {
                 "the kill switch has ended its phase; resume the flag first".to_owned()
+            }
+            _ if follow_up_end_ms(record).is_some() => {
+                "its phase has ended, because enrolled users lost their variants".to_owned()
             }
             _ if optimizer.last_look.is_some() => {
                 format!("it has had its last look, so its result is final; {query}")

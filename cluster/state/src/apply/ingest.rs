@@ -14,7 +14,7 @@ use featureops_proto::log::{
     OutcomeFact, Refusal,
 };
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::v1::{Role, Verdict};
+use featureops_proto::v1::{MetricInput, Role, Verdict};
 
 use super::linking::Units;
 use super::replies::{Verdicts, completed, sent_events};
@@ -70,34 +70,43 @@ pub(super) fn is_trusted(batch: &Batch, record: &ExperimentRecord) -> bool {
             .is_some_and(|definition| definition.flag.starts_with(&batch.flag_prefix))
 }
 
-/// Whether the experiment's metric at position `slot` is a guardrail that acts only on events from trusted senders.
-pub(super) fn is_guarded(record: &ExperimentRecord, slot: usize) -> bool {
-    let metric_of = |slot: usize| {
+/// The experiment's guardrails that read its metric at position `slot`.
+pub(super) fn guardrails_on(
+    record: &ExperimentRecord,
+    slot: usize,
+) -> impl Iterator<Item = &MetricInput> {
+    let metric_of = move |slot: usize| {
         record
             .slots
             .get(slot)
             .map(|slot_record| slot_record.metric & !crate::ledger::COUNTER_BIT)
     };
 
-    let mut guardrails = record
-        .metrics
-        .iter()
-        .filter(|input| input.role() == Role::Guardrail);
-
-    guardrails.any(|input| {
+    let reads_slot = move |input: &&MetricInput| {
         let denominator = (input.kind() == featureops_proto::v1::metric::Kind::Ratio)
             .then_some(input.denominator_slot);
+        denominator
+            .into_iter()
+            .chain([input.slot])
+            .any(|input_slot| metric_of(input_slot as usize) == metric_of(slot))
+    };
+
+    record
+        .metrics
+        .iter()
+        .filter(|input| input.role() == Role::Guardrail)
+        .filter(reads_slot)
+}
+
+/// Whether the experiment's metric at position `slot` is a guardrail that acts only on events from trusted senders.
+pub(super) fn is_guarded(record: &ExperimentRecord, slot: usize) -> bool {
+    guardrails_on(record, slot).any(|input| {
         let mut declared = record
             .definition
             .iter()
             .flat_map(|definition| &definition.guardrails);
 
-        denominator
-            .into_iter()
-            .chain([input.slot])
-            .any(|input_slot| metric_of(input_slot as usize) == metric_of(slot))
-            && !declared
-                .any(|guardrail| guardrail.metric == input.metric && guardrail.trust_browsers)
+        !declared.any(|guardrail| guardrail.metric == input.metric && guardrail.trust_browsers)
     })
 }
 
@@ -304,7 +313,9 @@ impl State {
         if record.environment != batch.environment {
             return Verdict::UnknownExperiment;
         }
-        if matches!(record.state(), Phase::Stopped | Phase::Tripped) && !is_external(record) {
+        let has_ended = matches!(record.state(), Phase::Stopped | Phase::Tripped)
+            || follow_up_end_ms(record).is_some();
+        if has_ended && !is_external(record) {
             return self.exposure_after_stop(&std::sync::Arc::clone(record), event);
         }
         if is_external(record) {

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_proto::log::{Batch, OutcomeFact};
 use featureops_proto::v1::Verdict;
 
-use super::ingest::{is_after, is_guarded, is_trusted, second_of};
+use super::ingest::{guardrails_on, is_after, is_guarded, is_trusted, second_of};
 use super::linking::{Units, groups_of};
 use super::replies::Verdicts;
 use crate::State;
@@ -336,11 +336,10 @@ impl State {
         let has_untrusted = events.has_untrusted
             && record
                 .is_some_and(|record| slots.iter().flatten().any(|slot| is_guarded(record, *slot)));
-        let is_past_end = |event: &Event| {
-            end_ms.is_some_and(|end_ms| {
-                run.get(event.place as usize)
-                    .is_some_and(|joining| is_after(joining.outcome, end_ms))
-            })
+        let outlasting = record.filter(|record| self.outlasts_phase(record));
+        let is_past_end = |event: &Event, slot: usize| {
+            end_ms.is_some_and(|end_ms| is_cut_off(run, event, end_ms))
+                && outlasting.is_none_or(|record| guardrails_on(record, slot).next().is_none())
         };
 
         let Some(ledger) = self.ledgers.get_mut(&experiment) else {
@@ -388,7 +387,7 @@ impl State {
                 if !is_plain && let Some(joining) = joining {
                     let owner = ledger.unit_of(units.ids_of(joining.outcome, &joining.sent.groups));
                     unit = owner.hash;
-                    if slot == 0 && !is_past_end(event) && !owner.is_named() {
+                    if slot == 0 && !is_past_end(event, slot) && !owner.is_named() {
                         ledger.count_conflict(event.unit);
                     }
                 }
@@ -405,7 +404,7 @@ impl State {
                     untrusted,
                 };
 
-                let verdict = if is_past_end(event) {
+                let verdict = if is_past_end(event, slot) {
                     Verdict::NotRunning
                 } else if !ledger.keeps(unit) {
                     Verdict::Thinned
@@ -509,6 +508,12 @@ impl State {
 
         true
     }
+}
+
+/// Whether an event of the run happened after its experiment's phase ended.
+fn is_cut_off(run: &[Joining<'_>], event: &Event, end_ms: i64) -> bool {
+    run.get(event.place as usize)
+        .is_some_and(|joining| is_after(joining.outcome, end_ms))
 }
 
 fn judge(verdicts: &mut [Option<Verdicts>], batch: usize, outcome: &OutcomeFact, verdict: Verdict) {

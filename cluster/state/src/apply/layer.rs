@@ -11,7 +11,7 @@ use featureops_proto::log::{
     SetLayer, SetLayerShare,
 };
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::v1::{Experiment, Holdout, Layer, SlotRange};
+use featureops_proto::v1::{Experiment, Holdout, HoldoutShare, Layer, SlotRange};
 
 use super::{
     Context, Outcome, check_description, done, flag_changed, invalid, limit_reached, not_found,
@@ -22,7 +22,7 @@ use crate::effect::Effect;
 use crate::experiments::allocation::BUCKETS;
 use crate::experiments::layers::{
     MAX_ALL_HOLDOUTS, MAX_HOLDOUTS, MAX_HOLDOUTS_OF_ONE, MAX_LAYERS, earlier_first, grown,
-    holdout_etag, is_held, layer_etag, remembered, share_of, shrunk,
+    holdout_etag, is_held, layer_etag, limited, remembered, set_limit, share_of, shrunk,
 };
 use crate::flags::{Change, above, check_etag, parse};
 use crate::replay::levels;
@@ -108,12 +108,14 @@ impl State {
             .and_then(|held| held.definition.clone())
             .unwrap_or_default();
 
-        let mut changed = Vec::new();
+        // The live experiments that it would grow into, each with the size that it has there.
+        let mut growing = Vec::new();
         for experiment in self.live_in(&id.0) {
             let was = is_held(experiment, &id.1, before.everywhere) && held.is_some();
             let is = is_held(experiment, &id.1, given.everywhere);
-            let from = if was { before.basis_points } else { 0 };
-            let to = if is { given.basis_points } else { 0 };
+            let size = |basis_points: u32| limited(&experiment.holdout_limits, &id.1, basis_points);
+            let from = if was { size(before.basis_points) } else { 0 };
+            let to = if is { size(given.basis_points) } else { 0 };
             if to < from {
                 let message = format!(
                     "experiment {} holds out {from} of 10000 by it, and whom a holdout holds it holds on; stop that \
@@ -125,10 +127,15 @@ impl State {
             }
 
             if to > from {
-                changed.push(experiment.number);
+                growing.push((experiment.number, from));
             }
         }
 
+        let changed: Vec<u32> = if self.is_below_current_level() {
+            growing.iter().map(|(number, _)| *number).collect()
+        } else {
+            Vec::new()
+        };
         if !changed.is_empty() {
             ctx.require_human("holding more units out of live experiments")?;
         }
@@ -142,6 +149,13 @@ impl State {
         if !flags.is_empty() {
             ctx.require_human("resizing a holdout that keeps variants from before a ship")?;
         }
+        if !self.is_below_current_level() {
+            self.spare_experiments(&id.1, &growing);
+            if given.basis_points > before.basis_points {
+                self.spare_later_experiments(&id.1, &flags, before.basis_points);
+            }
+        }
+
         let record = HoldoutRecord {
             environment: id.0.clone(),
             holdout: id.1.clone(),
@@ -182,6 +196,43 @@ impl State {
             detail,
             touched: changed,
         })
+    }
+
+    /// Keeps a holdout at the size that it has in each of these experiments.
+    fn spare_experiments(&mut self, holdout: &str, sizes: &[(u32, u32)]) {
+        for (number, basis_points) in sizes {
+            if let Some(record) = self.experiment_mut(*number) {
+                set_limit(&mut record.holdout_limits, holdout, *basis_points);
+            }
+        }
+    }
+
+    /// Keeps a holdout at its size on those of its shipped flags that are in an experiment again.
+    fn spare_later_experiments(&mut self, holdout: &str, shipped: &[Key], basis_points: u32) {
+        for flag in shipped {
+            let number = self.flags.get(flag).map_or(0, |record| record.experiment);
+            if let Some(record) = self.experiment_mut(number) {
+                set_limit(&mut record.held_variant_limits, holdout, basis_points);
+            }
+        }
+    }
+
+    /// Forgets a deleted holdout, so that the limits of a long experiment stay few.
+    fn forget_limits(&mut self, id: &Key) {
+        let is_own = |limit: &HoldoutShare| limit.holdout == id.1;
+        let has_limit = |record: &&ExperimentRecord| {
+            record.holdout_limits.iter().any(is_own)
+                || record.held_variant_limits.iter().any(is_own)
+        };
+        let limiting = self.live_in(&id.0).filter(has_limit);
+        let numbers: Vec<u32> = limiting.map(|record| record.number).collect();
+
+        for number in numbers {
+            if let Some(record) = self.experiment_mut(number) {
+                record.holdout_limits.retain(|limit| !is_own(limit));
+                record.held_variant_limits.retain(|limit| !is_own(limit));
+            }
+        }
     }
 
     fn check_holdout(&self, id: &Key, given: &Holdout, new: bool) -> Result<(), Refusal> {
@@ -263,6 +314,7 @@ impl State {
 
         self.holdouts.remove(&id);
         self.holdout_slots.remove(&id);
+        self.forget_limits(&id);
         self.release_variants(&id);
         self.holdout_changed(ctx, &flags, effects);
         Ok(done(&c.name, 0, String::new()).into())
@@ -493,6 +545,7 @@ impl State {
             }
             if want < have
                 && let Some(closed) = record.generations.iter_mut().rev().nth(1)
+                && closed.closed_ms == 0
             {
                 closed.closed_ms = ctx.now_ms;
             }

@@ -104,8 +104,8 @@ impl State {
             let with = |is_included: bool| if is_included { "with" } else { "without" };
             let detail = format!(
                 "{} the unit key, {} the history",
-                with(asked.with_unit_key),
-                with(asked.with_history)
+                with(asked.with_unit_key == Some(true)),
+                with(asked.with_history == Some(true))
             );
 
             return Ok(Outcome {

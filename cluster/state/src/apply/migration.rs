@@ -79,10 +79,13 @@ impl State {
         });
 
         let experiments = self.migrate_experiments(ctx, effects);
+        self.end_switched_off_phases(ctx, effects);
         let rollouts = self.migrate_rollouts(ctx, effects);
+        let former_members = self.drop_former_members(ctx);
         audited("migrated experiments", &experiments)
             + &audited("restarted the stage of", &rollouts)
             + &audited("discarded the guardrails of", lost_guardrails)
+            + &audited("removed from their teams", &former_members)
     }
 
     /// Returns the experiments' names.

@@ -61,6 +61,7 @@ mod team;
 mod team_approval;
 mod tick;
 mod token;
+mod token_name;
 mod token_rotation;
 mod told_dependents;
 mod trip;
@@ -349,6 +350,10 @@ impl State {
             matches!(&command.kind, entry::Command::EraseUnit(erase) if self.is_announced(erase));
         let watch = self.watch_write(command);
         let result = self.dispatch(&ctx, &command.kind, effects);
+        // An erased user has left every experiment, and nobody else's variant changes.
+        if result.is_ok() && !matches!(command.kind, entry::Command::EraseUnit(_)) {
+            self.follow_audiences(&ctx, effects);
+        }
         let findings = match (&watch, &result) {
             (Some(watch), Ok(_)) => self.kept_findings(watch),
             _ => Findings::default(),
@@ -505,7 +510,8 @@ impl State {
             C::CreateSchedule(c) => self.create_schedule(ctx, c),
             C::CancelSchedule(c) => self.cancel_schedule(ctx, c),
             C::ExecuteSchedule(c) => self.execute_schedules(ctx, c, effects),
-            C::EraseUnit(c) => self.erase_unit(ctx, c, effects),
+            C::EraseUnit(c) if c.key_digests.is_empty() => self.erase_unit(ctx, c, effects),
+            C::EraseUnit(c) => self.erase_named_users(ctx, c, effects),
             C::PutRecord(c) => self.put_record(ctx, c),
             C::DeleteRecord(c) => self
                 .delete_record(ctx, c)

@@ -110,7 +110,15 @@ impl State {
             count => format!("{}; {count} expired tokens were removed", told(given)),
         };
 
-        leaving.iter().for_each(|id| drop(self.tokens.remove(id)));
+        if !replaces {
+            self.disown_pending_work(ctx, id)?;
+        }
+        for lapsed in &leaving {
+            // Whoever has only not signed in for long is still the person whom their teams list.
+            if !self.tokens.remove(lapsed).iter().any(is_session) {
+                self.leave_teams(ctx, lapsed);
+            }
+        }
         self.tokens.insert(id.to_owned(), Arc::new(record));
         effects.push(Effect::TokensChanged);
         Ok(Outcome {
@@ -261,6 +269,7 @@ impl State {
 
         let detail = held.definition.as_ref().map(told).unwrap_or_default();
         self.tokens.remove(id);
+        self.leave_teams(ctx, id);
         effects.push(Effect::TokensChanged);
         Ok(Outcome {
             done: done(&c.name, 0, String::new()),

@@ -47,7 +47,7 @@ impl State {
     }
 
     /// The flags that the command in hand reaches through their segments or their environment's settings.
-    fn flags_using_changed(&self) -> BTreeSet<Key> {
+    pub(super) fn flags_using_changed(&self) -> BTreeSet<Key> {
         let mut flags = self.flags_using_changed_settings();
         for before in &self.before {
             if let Before::Segment(id, earlier, _) = before

@@ -261,7 +261,10 @@ impl State {
                 0
             };
 
-            if let Some(generation) = experiment.generations.last_mut() {
+            // Turning the flag off has ended the phase already.
+            if let Some(generation) = experiment.generations.last_mut()
+                && generation.closed_ms == 0
+            {
                 generation.closed_ms = ctx.now_ms;
                 generation.closed_position = position;
             }

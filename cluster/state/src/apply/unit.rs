@@ -1,4 +1,4 @@
-//! Erasure of a unit by its keyed hash: out of experiments, waiting outcomes, samples and segments' lists.
+//! Erasure of a unit by its keyed hash: out of experiments, waiting outcomes, samples, segments' lists, overrides and conditions.
 //!
 //! A person asks for it. The audit tells that it happened and how much went, never of whom: neither key nor hash.
 
@@ -6,15 +6,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use featureops_proto::internal::names;
-use featureops_proto::log::{Done, EraseUnit, Refusal, UnitErased};
+use featureops_proto::log::{
+    ChangeRecord, Done, EraseUnit, FlagRecord, Refusal, ScheduleRecord, SegmentRecord,
+    StoredRecord, UnitErased,
+};
+use featureops_proto::v1::FlagVersionRecord;
 use featureops_proto::{ErrorCode, environment_of};
+use prost::Message as _;
 
-use super::{Context, Outcome, invalid, not_found, refuse};
+use super::{Context, Outcome, flag_changed, invalid, not_found, refuse};
 use crate::State;
 use crate::effect::Effect;
 use crate::events::sign_ins::scoped;
+use crate::flags::Change;
+use crate::flags::named_users::{NamedUsers, digest};
 use crate::replay::levels;
-use crate::state::Key;
+use crate::state::{Key, key};
+use crate::store::Resource as _;
 
 /// Stands for every environment.
 const EVERYWHERE: &str = names::EVERY_ENVIRONMENT;
@@ -146,6 +154,125 @@ impl State {
             detail,
             touched,
         })
+    }
+
+    /// The second command of an erasure, for a user whom overrides or conditions name.
+    pub(super) fn erase_named_users(
+        &mut self,
+        ctx: &Context,
+        c: &EraseUnit,
+        effects: &mut Vec<Effect>,
+    ) -> Result<Outcome, Refusal> {
+        ctx.require_human("erasing a unit")?;
+        let only = self.erasure_scope(&c.parent)?;
+        let named = self.named_users(&|environment, user| {
+            only.as_deref().is_none_or(|only| only == environment)
+                && c.key_digests.contains(&digest(user))
+        });
+        let done = Done {
+            name: c.parent.clone(),
+            took_effect: !named.digests.is_empty(),
+            ..Done::default()
+        };
+        let detail = format!(
+            "the key in {} flags and segments, and {} change requests",
+            named.definition_count(),
+            named.request_count()
+        );
+
+        // A flag's new version moves the indexes of its history, so the kept ones come first.
+        self.replace_copies(&named);
+        for record in named.flags {
+            self.replace_flag(ctx, record, effects);
+        }
+        for record in named.segments {
+            self.replace_segment(ctx, record, effects);
+        }
+
+        // Snapshots and entries up to this one still have the keys.
+        self.erasures.position = ctx.position;
+        self.erasures.time_ms = ctx.now_ms;
+        Ok(Outcome {
+            done,
+            detail,
+            touched: Vec::new(),
+        })
+    }
+
+    /// Stores what no client is served now: kept versions, decisions, schedules and change requests.
+    fn replace_copies(&mut self, named: &NamedUsers) {
+        for version in &named.versions {
+            let history = self.histories.get_mut(&version.flag).map(Arc::make_mut);
+            if let Some(bytes) = history.and_then(|history| history.versions.get_mut(version.index))
+            {
+                *bytes = version.record.encode_to_vec().into();
+            }
+        }
+
+        for before in &named.decisions {
+            let decision = self.decisions.get_mut(before.decision);
+            if let Some(guard) = decision.and_then(|decision| decision.guard.as_mut()) {
+                guard.rules_before.clone_from(&before.rules);
+            }
+        }
+
+        for record in &named.schedules {
+            self.schedules.put(Arc::new(ScheduleRecord {
+                version: record.version + 1,
+                ..record.clone()
+            }));
+        }
+
+        // A request keeps its etag, because its author has not edited it.
+        for (id, request) in &named.requests {
+            if let Some(stored) = self.store.get(ChangeRecord::COLLECTION, id) {
+                let record = StoredRecord {
+                    value: request.encode_to_vec(),
+                    ..stored.clone()
+                };
+                self.insert_record(ChangeRecord::COLLECTION, record);
+            }
+        }
+    }
+
+    /// Only the erased user's variant changes, so a rollout, its guardrails and an experiment go on undisturbed.
+    fn replace_flag(&mut self, ctx: &Context, erased: FlagRecord, effects: &mut Vec<Effect>) {
+        let flag = key(&erased.environment, &erased.flag);
+        let Some(record) = self.flag_mut(&flag) else {
+            return;
+        };
+        let is_served = !record.archived && record.definition != erased.definition;
+        *record = erased;
+        if !is_served {
+            return;
+        }
+
+        self.change_flag(ctx, &flag, Change::Set, "");
+        let credit = FlagVersionRecord {
+            description: "An erasure removed a user's key".to_owned(),
+            ..FlagVersionRecord::default()
+        };
+        self.credit_versions(&flag, ctx.position, &credit);
+        effects.push(flag_changed(&flag));
+    }
+
+    fn replace_segment(
+        &mut self,
+        ctx: &Context,
+        mut erased: SegmentRecord,
+        effects: &mut Vec<Effect>,
+    ) {
+        let id = key(&erased.environment, &erased.segment);
+        erased.version += 1;
+        erased.definition_version = erased.version;
+        erased.update_ms = ctx.now_ms;
+
+        let list = self.segment_units.get(&id).cloned();
+        self.write_segment(&id, Some(Arc::new(erased)), list);
+        effects.push(Effect::SegmentChanged {
+            environment: id.0,
+            segment: id.1,
+        });
     }
 
     /// The keys of these users' devices whose environment is not known, which is all of them below feature level 10.

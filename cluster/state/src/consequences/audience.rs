@@ -2,6 +2,8 @@
 //!
 //! Rules and prerequisites come before an experiment. The check reads conditions and evaluates no user, so it reports what can
 //! move someone. It stays silent about a change that can only let more users in, such as a narrower rule or a wider audience.
+//!
+//! The state machine ends a phase by this check, so a change here alters how logs of feature level 11 replay.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -16,17 +18,30 @@ use featureops_proto::v1::{Allocation, Condition, Flag, Prerequisite, Rule, Segm
 use super::flags::live;
 use super::{Kind, Mover};
 use crate::State;
+use crate::access::changes::part;
 use crate::experiments::allocation::{BUCKETS, runs_of};
 use crate::experiments::layers::share_of;
+use crate::experiments::optimizer::is_sticky;
 use crate::flags::segments::Units;
 use crate::guards::{rollouts, shares};
-use crate::state::key;
+use crate::state::{Before, key};
 
 /// A time at which every ramp has its final share.
 const AFTER_RAMPS_MS: i64 = i64::MAX;
 
-/// What decides whether a user reaches the experiment of a flag.
+/// Whom a command can have taken out of an experiment.
 #[derive(Debug)]
+pub(crate) enum Departures {
+    /// It has turned the flag off.
+    Everyone,
+    /// Users whom only an evaluation could name.
+    Unknown,
+    /// At most the users with these hashes, whose place on a segment's list has changed.
+    Listed(BTreeSet<u64>),
+}
+
+/// What decides whether a user reaches the experiment of a flag.
+#[derive(Debug, Clone)]
 pub(super) struct Audience {
     flag: Arc<FlagRecord>,
     /// The flags that it requires, at any depth.
@@ -37,13 +52,13 @@ pub(super) struct Audience {
     now_ms: i64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Required {
     record: Arc<FlagRecord>,
     allocation: Option<Allocation>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 struct Members {
     record: Arc<SegmentRecord>,
     list: Units,
@@ -135,6 +150,64 @@ struct Shift {
     loses: bool,
 }
 
+impl State {
+    /// Whom the command in hand can have taken out of the flag's experiment. Call it once the command has applied.
+    pub(crate) fn departures(&self, flag: &Arc<FlagRecord>) -> Option<Departures> {
+        let now = Audience::of(self, flag, None);
+        let mut before = now.before_command(self);
+        let is_on = |audience: &Audience| live(&audience.flag).is_some_and(|flag| !flag.disabled);
+        if is_on(&before) && !is_on(&now) {
+            return Some(Departures::Everyone);
+        }
+        if now.narrowed_since(&before).is_empty() {
+            return None;
+        }
+
+        let mut listed = BTreeSet::new();
+        for (earlier, present) in before.segments.values_mut().zip(now.segments.values()) {
+            listed.extend(others(&earlier.list, &present.list));
+            listed.extend(others(&present.list, &earlier.list));
+            earlier.list.clone_from(&present.list);
+        }
+
+        // With today's lists on both sides, only the other causes are left.
+        if now.narrowed_since(&before).is_empty() {
+            Some(Departures::Listed(listed))
+        } else {
+            Some(Departures::Unknown)
+        }
+    }
+
+    /// Whether a flag's new rules can take enrolled users out of an experiment that goes on serving the others.
+    pub(crate) fn takes_enrolled_users(&self, new: &Flag) -> bool {
+        let id = key(part(&new.name, 1), part(&new.name, 3));
+        let Some(record) = self.flags.get(&id) else {
+            return false;
+        };
+        let ledger = self.ledgers.get(&record.experiment);
+        let has_users = ledger.is_some_and(|ledger| ledger.rows > 0);
+        let loses_users =
+            |old: &Flag| !losing_bands(&experiment_bands(old), &experiment_bands(new)).is_empty();
+
+        has_users && !new.disabled && record.trip.is_none() && live(record).is_some_and(loses_users)
+    }
+
+    /// What an experiment served before the command in hand. A move that only new users follow counts as none.
+    fn allocation_before_command(&self, number: u32) -> Option<Allocation> {
+        let present = self.experiments.get(&number)?;
+        let earlier = self.before.iter().find_map(|before| match before {
+            Before::Experiment(changed, record) if *changed == number => Some(record),
+            _ => None,
+        });
+        let earlier = earlier.unwrap_or(present);
+
+        let keeps_users = is_sticky(present)
+            && earlier.state == present.state
+            && earlier.generations.len() == present.generations.len();
+        self.allocation_from(if keeps_users { present } else { earlier })
+    }
+}
+
 impl Audience {
     /// `instead` takes the place of the stored record of a flag that this one requires.
     pub fn of(state: &State, flag: &Arc<FlagRecord>, instead: Option<&Arc<FlagRecord>>) -> Self {
@@ -179,6 +252,40 @@ impl Audience {
             environment: state.environments.get(environment).cloned(),
             now_ms: state.log_time_ms(),
         }
+    }
+
+    /// The same flags and segments, as the command in hand found them.
+    fn before_command(&self, state: &State) -> Self {
+        let environment = &self.flag.environment;
+        let mut earlier = self.clone();
+
+        // The oldest entry of a record comes last, and so stands.
+        for before in state.before.iter().rev() {
+            match before {
+                Before::Flag(id, record) if id.0 == *environment => {
+                    if id.1 == self.flag.flag {
+                        earlier.flag = Arc::clone(record);
+                    } else if let Some(required) = earlier.required.get_mut(&id.1) {
+                        required.record = Arc::clone(record);
+                    }
+                }
+                Before::Segment(id, Some(record), list) if id.0 == *environment => {
+                    if let Some(members) = earlier.segments.get_mut(&id.1) {
+                        members.record = Arc::clone(record);
+                        members.list = list.clone().unwrap_or_default();
+                    }
+                }
+                Before::Environment(id, record) if id == environment => {
+                    earlier.environment.clone_from(record);
+                }
+                _ => {}
+            }
+        }
+
+        for required in earlier.required.values_mut() {
+            required.allocation = state.allocation_before_command(required.record.experiment);
+        }
+        earlier
     }
 
     /// What can keep a user from the experiment who reached it before.
@@ -339,11 +446,7 @@ impl Audience {
         };
 
         let exceeds = |one: &Members, other: &Members| {
-            let is_covered = |clause: &SegmentClause| {
-                let mut others = other.clauses().iter();
-                others.any(|wider| covers(&wider.conditions, &clause.conditions))
-            };
-            !one.clauses().iter().all(is_covered) || has_others(&one.list, &other.list)
+            admits_others(one.clauses(), other.clauses()) || has_others(&one.list, &other.list)
         };
         let mut shift = Shift::default();
         if !Arc::ptr_eq(&old.record, &new.record) {
@@ -592,12 +695,22 @@ fn as_seen_by(operator: Operator, shift: Shift) -> Shift {
     }
 }
 
-/// Whether one list has a user that the other lacks. Shards that both share are not read.
-fn has_others(list: &Units, other: &Units) -> bool {
-    if list.len() > other.len() {
-        return true;
-    }
+/// Whether a segment's clauses can hold for a user for whom none of the `others` holds.
+pub(super) fn admits_others(clauses: &[SegmentClause], others: &[SegmentClause]) -> bool {
+    let is_covered = |clause: &SegmentClause| {
+        let mut candidates = others.iter();
+        candidates.any(|wider| covers(&wider.conditions, &clause.conditions))
+    };
+    !clauses.iter().all(is_covered)
+}
 
+/// Whether one list has a user that the other lacks.
+pub(super) fn has_others(list: &Units, other: &Units) -> bool {
+    list.len() > other.len() || !others(list, other).is_empty()
+}
+
+/// The users of one list whom the other lacks. Shards that both share are not read.
+fn others(list: &Units, other: &Units) -> Vec<u64> {
     let other_shards = other.shards();
     let is_shared = |position: usize, shard: &Arc<[u64]>| {
         let counterpart = other_shards.get(position);
@@ -607,5 +720,7 @@ fn has_others(list: &Units, other: &Units) -> bool {
         .iter()
         .enumerate()
         .filter(|(position, shard)| !is_shared(*position, shard))
-        .any(|(_, shard)| shard.iter().any(|hash| !other.contains(*hash)))
+        .flat_map(|(_, shard)| shard.iter().copied())
+        .filter(|hash| !other.contains(*hash))
+        .collect()
 }

@@ -12,7 +12,8 @@ use super::reach::Named;
 use super::{Finding, Kind, Mover};
 use crate::State;
 use crate::apply::audience::rule_id;
-use crate::experiments::optimizer::has_phases;
+use crate::experiments::enrollment_close_ms;
+use crate::experiments::optimizer::{follow_up_end_ms, has_phases};
 
 fn finding(record: &ExperimentRecord, kind: Kind) -> Finding {
     let definition = record.definition.as_ref();
@@ -49,7 +50,8 @@ pub(super) fn compare(old: &FlagPicture, new: &FlagPicture, named: Named) -> Vec
     let [was_off, is_off] =
         [old, new].map(|picture| live(&picture.record).is_none_or(|flag| flag.disabled));
     if is_off && !was_off {
-        kinds.push(Kind::ExperimentSwitchedOff);
+        let dilutes = goes_on_counting(after);
+        kinds.push(Kind::ExperimentSwitchedOff { dilutes });
     }
 
     let rule = rule_id(after.record.number);
@@ -62,12 +64,15 @@ pub(super) fn compare(old: &FlagPicture, new: &FlagPicture, named: Named) -> Vec
 
     // A new phase enrolls everyone anew, and one follows every kill switch.
     let users = before.users;
-    if has_phases(&after.record) && after.record.generations.len() > before.record.generations.len()
-    {
+    let movers = movers(before, after, named);
+    let is_restarted = has_new_phase(before, after);
+    let is_resumed = old.record.trip.is_some();
+    if is_restarted && !is_resumed && follow_up_end_ms(&before.record).is_some() {
+        kinds.push(Kind::ExperimentReopened);
+    } else if is_restarted && (is_resumed || movers.is_empty()) {
         kinds.push(Kind::ExperimentRestarted { users });
     } else if !is_off && new.record.trip.is_none() {
-        let movers = movers(before, after, named).into_iter();
-        kinds.extend(movers.map(|by| Kind::EnrolledUsersMoved { by, users }));
+        kinds.extend(movers.into_iter().map(|by| moved(after, by, users)));
     }
 
     kinds
@@ -110,8 +115,42 @@ pub(super) fn moved_by(
     Audience::of(state, &now.record, Some(required))
         .narrowed_since(&experiment.audience)
         .into_iter()
-        .map(|by| finding(&experiment.record, Kind::EnrolledUsersMoved { by, users }))
+        .map(|by| finding(&experiment.record, moved(experiment, by, users)))
         .collect()
+}
+
+/// Whether the flag's experiment begins its next phase once the flag, or one that it requires, has the record `then`.
+pub(super) fn reopened_by(state: &State, now: &FlagPicture, then: &FlagRecord) -> Option<Finding> {
+    let experiment = now.experiment.as_ref()?;
+    let awaits_phase = experiment.follows_audience
+        && follow_up_end_ms(&experiment.record).is_some()
+        && enrollment_close_ms(&experiment.record).is_none();
+    if !awaits_phase {
+        return None;
+    }
+
+    let barrier = if then.flag == now.record.flag {
+        state.barrier_with(then, None, None)
+    } else {
+        state.barrier_with(&now.record, None, Some(then))
+    };
+    barrier
+        .is_none()
+        .then(|| finding(&experiment.record, Kind::ExperimentReopened))
+}
+
+/// Whether users who leave the experiment still count for their variant.
+fn goes_on_counting(experiment: &ExperimentPicture) -> bool {
+    !experiment.follows_audience && follow_up_end_ms(&experiment.record).is_none()
+}
+
+fn moved(experiment: &ExperimentPicture, by: Mover, users: u64) -> Kind {
+    let dilutes = by == Mover::Split || goes_on_counting(experiment);
+    Kind::EnrolledUsersMoved { by, users, dilutes }
+}
+
+fn has_new_phase(before: &ExperimentPicture, after: &ExperimentPicture) -> bool {
+    has_phases(&after.record) && after.record.generations.len() > before.record.generations.len()
 }
 
 fn movers(before: &ExperimentPicture, after: &ExperimentPicture, named: Named) -> Vec<Mover> {
@@ -126,10 +165,16 @@ fn movers(before: &ExperimentPicture, after: &ExperimentPicture, named: Named) -
         .map(|share| Mover::Holdout(share.holdout.clone()))
         .collect();
 
-    if named.split && before.record.runs != after.record.runs {
+    let goes_on = !has_new_phase(before, after) && follow_up_end_ms(&after.record).is_none();
+    if goes_on && named.split && before.record.runs != after.record.runs {
         movers.push(Mover::Split);
     }
     movers.extend(after.audience.narrowed_since(&before.audience));
+
+    // The phase goes on if a list has taken few of its users, or none.
+    if goes_on && after.follows_audience && before.users > 0 {
+        movers.retain(|mover| !matches!(mover, Mover::Segment(_)));
+    }
     movers
 }
 

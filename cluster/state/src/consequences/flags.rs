@@ -2,19 +2,25 @@
 
 use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::internal::targeting::has_idle_prerequisites;
+use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{FlagRecord, MetricRecord};
 use featureops_proto::v1::guard_rule::OnMissing;
 use featureops_proto::v1::rollout::State as Phase;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{AutonomyLevel, Flag, GuardRule};
-use featureops_proto::{Collection, Name};
+use featureops_proto::{Collection, Name, unix_ms};
 
 use super::picture::{FlagPicture, Guardrails};
 use super::reach::Named;
 use super::{Finding, Kind, redrawn};
 use crate::State;
 use crate::guards::{rollouts, shares};
+use crate::learning::USAGE;
 use crate::replay::levels;
+use crate::state::key;
+
+/// The days, today included, in which an evaluation shows that a flag is in use.
+pub const USAGE_DAYS: i64 = 7;
 
 /// `old` is absent for a flag that the write has created.
 pub(super) fn compare(
@@ -28,6 +34,7 @@ pub(super) fn compare(
     let mut of_rollout = Vec::new();
     if let Some(old) = old {
         of_rollout = rollout(state, &old.record, record, named);
+        of_flag.extend(archived_in_use(state, &old.record, record));
         of_flag.extend(guardrails(old, new));
         of_flag.extend(safe_variant(old, new, state.log_time_ms()));
         of_flag.extend(ended_pause(old, new, named));
@@ -119,6 +126,36 @@ fn rollout(state: &State, old: &FlagRecord, new: &FlagRecord, named: Named) -> V
         return vec![Kind::RolloutRecounts];
     }
     edited
+}
+
+/// A flag that is off is in use only if applications have gone on asking for it since. A request for all flags does not count.
+fn archived_in_use(state: &State, old: &FlagRecord, new: &FlagRecord) -> Option<Kind> {
+    if live(old).is_none() || !new.archived {
+        return None;
+    }
+
+    let since_ms = state.log_time_ms() - (USAGE_DAYS - 1) * DAY_MS;
+    let labels = [old.environment.as_str(), old.flag.as_str()];
+    let mut evaluations = 0;
+    let mut last_ms = 0;
+    for point in state.aggregates(&USAGE, &labels, since_ms) {
+        if let &[count, point_ms] = point.values {
+            evaluations += count as u64;
+            last_ms = last_ms.max(point_ms as i64);
+        }
+    }
+    if evaluations == 0 {
+        return None;
+    }
+
+    let history = state.history(&key(&old.environment, &old.flag));
+    let switch_off = history
+        .newest_first()
+        .filter_map(|version| Some((version.definition?.disabled, unix_ms(&version.time?))))
+        .take_while(|(is_off, _)| *is_off)
+        .last();
+    let is_silent = switch_off.is_some_and(|(_, off_ms)| last_ms <= off_ms);
+    (!is_silent).then_some(Kind::FlagInUse { evaluations })
 }
 
 /// Whether the same rollout, experiment or ramp is under way in both pictures. What ends takes its guardrails with it.

@@ -280,6 +280,7 @@ fn effects(state: &State, now: &FlagPicture, then: &Arc<FlagRecord>, at_ms: i64)
     } else {
         experiments::moved_by(state, now, then)
     };
+    findings.extend(experiments::reopened_by(state, now, then));
 
     for standing in state.release_standings(&now.record) {
         if let Some(kind) = stopped(state, &now.record, then, &standing, at_ms) {

@@ -4,11 +4,12 @@
 //!   commands ──> reach ──> picture before ──> the write ──> picture after ──> findings
 //! ```
 //!
-//! A picture shares the records of the few flags within reach, so a write never copies the state. A real write, a dry run and
+//! A picture shares the records of the few flags within reach, so findings need no copy of the state. A real write, a dry run and
 //! the review of a change request all compare the same pictures. Findings are in no reply and no snapshot, so they cannot
 //! alter a replay.
 
 mod audience;
+mod confirmation;
 mod experiments;
 mod flags;
 mod later;
@@ -21,6 +22,9 @@ mod standings;
 
 use featureops_proto::log::entry::Command;
 
+pub(crate) use self::audience::Departures;
+pub use self::confirmation::{Purposes, may_archive};
+pub use self::flags::USAGE_DAYS;
 use self::picture::Picture;
 use self::reach::Reach;
 pub(crate) use self::recent::Recent;
@@ -28,7 +32,7 @@ pub use self::reverts::Dependent;
 use crate::State;
 use crate::standing::{Progress, Reason, Standing, Subject};
 
-/// What gives enrolled users another variant than the one that they count for.
+/// What takes enrolled users out of their variant. All but a holdout and a split end the experiment's phase.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Mover {
     /// A rule of the experiment's flag, by its id.
@@ -38,6 +42,7 @@ pub enum Mover {
     /// A prerequisite that is new or stricter, or a flag that fewer users now meet as one.
     Prerequisite(String),
     Segment(String),
+    /// Only below feature level 11. From then on, a holdout spares running experiments.
     Holdout(String),
     /// A new split, where no new phase begins.
     Split,
@@ -118,7 +123,12 @@ pub enum Kind {
     ExperimentValueChanged {
         variant: String,
     },
-    ExperimentSwitchedOff,
+    /// Users can enter again after a switch-off, which has ended the last phase. The next one begins.
+    ExperimentReopened,
+    ExperimentSwitchedOff {
+        /// Its phase goes on, as it does in an experiment without phases, and before the raise to feature level 11.
+        dilutes: bool,
+    },
     /// The rule that kept everyone else out of the experiment is gone.
     ExperimentAudienceLost {
         rule: String,
@@ -131,6 +141,8 @@ pub enum Kind {
     EnrolledUsersMoved {
         by: Mover,
         users: u64,
+        /// They go on counting for their variant.
+        dilutes: bool,
     },
     /// `flag_version` is the last one under which the holdout kept its variant.
     HoldoutReleased {
@@ -140,6 +152,14 @@ pub enum Kind {
     },
     TargetingRemoved {
         flag_version: u64,
+    },
+    /// A flag that is off loses rules that it kept for later. Only a node can work that out, because it knows what was asked for.
+    KeptRulesRemoved {
+        count: usize,
+        /// The first of them, in words.
+        rules: String,
+        /// The flag is on now, and a schedule turns it off before this change.
+        is_off_later: bool,
     },
     /// The rule with this id replaces a split, and gives its variants to other users.
     SplitRedrawn {
@@ -207,6 +227,29 @@ pub enum Kind {
         experiment: String,
         metric: String,
     },
+    /// A token reaches more environments or teams. Unless its new roles name them, a limit was dropped.
+    TokenWidened {
+        reach: String,
+        is_named: bool,
+    },
+    /// Applications have asked for a flag that is archived, this often in [`USAGE_DAYS`].
+    FlagInUse {
+        evaluations: u64,
+    },
+    /// Applications have sent these requests in the last day to an environment that is deleted, or have tokens for it.
+    EnvironmentInUse {
+        requests: u64,
+        tokens: u32,
+    },
+    /// An import replaces an earlier one of its name, and lacks some of its past experiments.
+    ResultsRemoved {
+        sentence: String,
+    },
+    /// A promoted flag leaves its kill switch, its rollout or the end of its timed change in the source.
+    LeftBehind {
+        cause: &'static str,
+        sentence: String,
+    },
     /// An experiment, a ramp, a campaign or a schedule is gone. This was its last standing.
     Ended(Standing),
     /// A reason that the standing did not have before.
@@ -219,6 +262,7 @@ impl Kind {
     pub const fn is_destructive(&self) -> bool {
         match self {
             Self::RolloutRestarted { .. }
+            | Self::ExperimentReopened
             | Self::HoldoutReleased { .. }
             | Self::ScheduleReleased { .. }
             | Self::ExclusionKept { .. }
@@ -229,6 +273,7 @@ impl Kind {
             | Self::WrongType { .. }
             | Self::TrafficMissing { .. }
             | Self::PrerequisitesIdle { .. } => false,
+            Self::TokenWidened { is_named, .. } => !*is_named,
             Self::BuiltOnDecision { dependent, .. } => matches!(dependent, Dependent::Round(_)),
             Self::Worse(standing, reason) => {
                 matches!(reason.progress(), Progress::CannotFinish)

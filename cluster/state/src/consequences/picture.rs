@@ -59,6 +59,8 @@ pub(super) struct ExperimentPicture {
     pub users: u64,
     pub holdouts: Vec<HoldoutShare>,
     pub audience: Audience,
+    /// Its phase ends when enrolled users leave.
+    pub follows_audience: bool,
 }
 
 impl Picture {
@@ -149,6 +151,7 @@ impl State {
                 .map_or(0, |ledger| ledger.rows.saturating_add(ledger.thinned)),
             holdouts: self.holdouts_of(experiment),
             audience: Audience::of(self, record, None),
+            follows_audience: self.follows_audience(experiment),
         };
 
         FlagPicture {

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::review_change::Verdict;
-use featureops_proto::log::{ChangeRecord, Entry};
+use featureops_proto::log::{ChangeRecord, Entry, ImportFlags};
 use featureops_proto::v1::{
     Campaign, ChangePolicy, ExperimentGuard, Guard, GuardSettings, HistorySettings, Team,
 };
@@ -143,6 +143,7 @@ impl Reach {
                     let id = key(part(&import.parent, 1), part(&flag.name, 3));
                     self.flags.entry(id).or_default();
                 }
+                self.add_pruned(state, import);
                 self.add_environment(command);
             }
             C::SetEnvironment(_)
@@ -214,6 +215,19 @@ impl Reach {
             );
         }
         self.requests.insert(environment.to_owned());
+    }
+
+    /// Adds the flags that an import may archive.
+    fn add_pruned(&mut self, state: &State, import: &ImportFlags) {
+        let environment = part(&import.parent, 1);
+        let mut flags: Vec<&String> = import.archive.iter().collect();
+        if import.prune {
+            let live = above(&state.flags, environment, "").filter(|record| !record.archived);
+            flags.extend(live.map(|record| &record.flag));
+        }
+        for flag in flags {
+            self.flags.entry(key(environment, flag)).or_default();
+        }
     }
 
     fn add_environment(&mut self, command: &Command) {

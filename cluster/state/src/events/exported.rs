@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::log::{ExportErasure, HistoryPart, Refusal};
+use featureops_proto::log::{ConnectorCheckpoint, ExportErasure, HistoryPart, Refusal};
 
 use crate::State;
 use crate::apply::limit_reached;
@@ -47,6 +47,28 @@ impl State {
                 sequence: outbox.header.last_sequence,
             });
         }
+    }
+
+    /// Makes all that waits for the export in a restored state one interrupted batch, because the original cluster may have
+    /// exported any of it. The exporter then looks for those files.
+    pub(crate) fn interrupt_export(&mut self) {
+        let newest = self
+            .outbox(WAREHOUSE)
+            .and_then(|outbox| outbox.entries().last());
+        let Some(writing) = newest.map(|entry| entry.sequence) else {
+            return;
+        };
+
+        self.rewrite(|mut checkpoint: ConnectorCheckpoint| {
+            if checkpoint
+                .status
+                .as_ref()
+                .is_some_and(|status| status.id == WAREHOUSE)
+            {
+                checkpoint.writing = writing;
+            }
+            checkpoint
+        });
     }
 
     /// Notes in a restored state that all of the history's files are in the data folder.

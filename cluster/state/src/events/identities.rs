@@ -13,6 +13,7 @@ use crate::apply::linking::Units;
 use crate::experiments::enrollment_close_ms;
 use crate::experiments::holdout_slots::HoldoutSlots;
 use crate::experiments::layers::is_live;
+use crate::experiments::optimizer::follow_up_end_ms;
 use crate::hash_table::HashTable;
 use crate::ledger::{Identity, Link, RECENT_ENROLLMENTS, Rows, key_of, shard_of};
 
@@ -302,6 +303,31 @@ impl State {
                 .sum::<u32>()
                 .min(crate::BUCKETS - 1) as u16,
         )
+    }
+
+    /// At most so many users of the running phase count for a variant that a segment's list or an override has taken from them.
+    /// `hash` turns a targeting key into a user's hash.
+    #[must_use]
+    pub fn departed_users(&self, experiment: u32, hash: impl Fn(&str) -> u64) -> Option<u64> {
+        let record = self.experiments.get(&experiment)?;
+        if !is_live(record) || follow_up_end_ms(record).is_some() {
+            return None;
+        }
+        let definition = record.definition.as_ref()?;
+        let ledger = self.ledgers.get(&experiment)?;
+        let flag = self.flag_record(&record.environment, &definition.flag)?;
+
+        let counts_for = |user: &str| {
+            let row = ledger.row(self.unit_in(experiment, hash(user), 0, None))?;
+            definition.arms.get(usize::from(row.arm))
+        };
+        let overrides = flag.definition.iter().flat_map(|flag| &flag.forced);
+        let overridden = overrides
+            .filter(|(user, variant)| counts_for(user).is_some_and(|arm| arm.variant != **variant))
+            .count();
+        let relisted = record.optimizer.as_ref()?.relisted_users;
+
+        Some(relisted + overridden as u64)
     }
 
     /// The unit that an event of this user counts for. `group` is the hash of the experiment's attribute, if the event has it.

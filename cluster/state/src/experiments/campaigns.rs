@@ -67,6 +67,19 @@ fn is_servable(value: &Value, depth: u32) -> bool {
     }
 }
 
+fn unapproved_round(campaign: &Campaign) -> Option<&CampaignRound> {
+    let proposal = campaign.proposal.as_ref();
+    proposal.filter(|round| round.approved_by.is_empty())
+}
+
+/// The generated variants of the proposed round that a person has yet to approve.
+pub(crate) fn unseen_variants(campaign: &Campaign) -> impl Iterator<Item = &CampaignVariant> {
+    unapproved_round(campaign)
+        .into_iter()
+        .flat_map(|round| &round.variants)
+        .filter(|variant| variant.generated && !campaign.no_approval)
+}
+
 fn contains_text(value: &Value) -> bool {
     match &value.kind {
         Some(Kind::StringValue(_)) => true,
@@ -350,18 +363,15 @@ impl State {
         }
     }
 
-    /// Whether the proposed round needs a person: below A5 always, and at A5 for generated text.
+    /// Whether the proposed round needs a person: below A5 always, and at A5 for a generated variant.
     #[must_use]
     pub fn campaign_needs_approval(&self, environment: &str, campaign: &Campaign) -> bool {
-        let Some(proposal) = campaign
-            .proposal
-            .as_ref()
-            .filter(|round| round.approved_by.is_empty())
-        else {
+        if unapproved_round(campaign).is_none() {
             return false;
-        };
-        let is_generated_text = |variant: &CampaignVariant| {
-            variant.generated && variant.value.as_ref().is_some_and(contains_text)
+        }
+        // Earlier releases served generated numbers without approval.
+        let waits = |variant: &CampaignVariant| {
+            !self.is_below_current_level() || variant.value.as_ref().is_some_and(contains_text)
         };
         // Another experiment's level does not bind a round, which starts only after it.
         let id = key(environment, &campaign.flag);
@@ -370,6 +380,6 @@ impl State {
             _ => self.effective_level(&id, ActionClass::Reallocate),
         };
         level.min(campaign.autonomy()) < AutonomyLevel::A5Autopilot
-            || (!campaign.no_approval && proposal.variants.iter().any(is_generated_text))
+            || unseen_variants(campaign).any(waits)
     }
 }

@@ -12,7 +12,7 @@ use featureops_proto::v1::{LastLook, MetricSums};
 use crate::State;
 use crate::events::loads::TABLES_LEVEL;
 use crate::experiments::enrollment_close_ms;
-use crate::experiments::optimizer::follow_up_limit_seconds;
+use crate::experiments::optimizer::{follow_up_end_ms, follow_up_limit_seconds};
 
 /// When enrollment closes by itself.
 pub(crate) fn planned_close_ms(record: &ExperimentRecord) -> Option<i64> {
@@ -118,7 +118,8 @@ impl State {
         let minutes = i64::from(optimizer.window_minutes).min(limit);
         let due_ms = enrollment_close_ms(record)? + minutes * 60_000;
         let time_ms = self.clock.now_ms();
-        if time_ms < due_ms || self.lacks_kafka_events(record) {
+        let is_cut_short = follow_up_end_ms(record).is_some_and(|end_ms| end_ms < due_ms);
+        if time_ms < due_ms || is_cut_short || self.lacks_kafka_events(record) {
             return None;
         }
         let generation = record.generations.len() as u32;

@@ -166,7 +166,28 @@ pub(crate) fn earlier_first(earlier: &[SlotRange], free: &[SlotRange]) -> Vec<Sl
 
 /// The holdout holds units out of the experiment.
 pub fn is_held(record: &ExperimentRecord, id: &str, everywhere: bool) -> bool {
-    everywhere || named_holdouts(record).any(|named| named == id)
+    (everywhere || named_holdouts(record).any(|named| named == id)) && !is_spared(record, id)
+}
+
+/// The holdout came to apply after the experiment's start, and so takes none of its users.
+fn is_spared(record: &ExperimentRecord, id: &str) -> bool {
+    limited(&record.holdout_limits, id, BUCKETS) == 0
+}
+
+/// A holdout's size within an experiment's limits.
+pub(crate) fn limited(limits: &[HoldoutShare], id: &str, basis_points: u32) -> u32 {
+    let limit = limits.iter().find(|limit| limit.holdout == id);
+    limit.map_or(basis_points, |limit| limit.basis_points.min(basis_points))
+}
+
+/// Keeps a holdout from growing beyond this size, or beyond a lower limit that it has already.
+pub(crate) fn set_limit(limits: &mut Vec<HoldoutShare>, id: &str, basis_points: u32) {
+    let limit = HoldoutShare {
+        holdout: id.to_owned(),
+        basis_points: limited(limits, id, basis_points),
+    };
+    limits.retain(|other| other.holdout != id);
+    limits.push(limit);
 }
 
 fn named_holdouts(record: &ExperimentRecord) -> impl Iterator<Item = &str> {
@@ -275,7 +296,8 @@ impl State {
                     .as_ref()
                     .map_or(0, |definition| definition.basis_points);
 
-                (holdout.holdout.clone(), basis_points)
+                let size = limited(&record.holdout_limits, &holdout.holdout, basis_points);
+                (holdout.holdout.clone(), size)
             });
 
         let shares: BTreeMap<String, u32> = shares
@@ -288,6 +310,14 @@ impl State {
                 basis_points,
             })
             .collect()
+    }
+
+    /// The size that the holdout kept in the experiment, if it grew after the start. 0: it came to apply only then.
+    #[must_use]
+    pub fn holdout_limit(&self, holdout: &str, experiment: u32) -> Option<u32> {
+        let limits = &self.experiments.get(&experiment)?.holdout_limits;
+        let limit = limits.iter().find(|limit| limit.holdout == holdout)?;
+        Some(limit.basis_points)
     }
 
     /// A layer with its output fields.

@@ -78,7 +78,7 @@ pub fn is_sticky(record: &ExperimentRecord) -> bool {
             .is_some_and(|optimizer| optimizer.sticky)
 }
 
-/// When a stop, a promotion or a trip ended follow-up.
+/// When a stop, a promotion, a trip or a loss of enrolled users ended follow-up.
 pub fn follow_up_end_ms(record: &ExperimentRecord) -> Option<i64> {
     let closed_ms = record.generations.last()?.closed_ms;
     (closed_ms != 0 && has_phases(record)).then_some(closed_ms)

@@ -347,6 +347,16 @@ impl State {
             .find_map(skipped)
             .unwrap_or_default();
 
+        // A guardrail that compares events has the role of a secondary metric here.
+        let mut guardrails = record
+            .definition
+            .iter()
+            .flat_map(|experiment| &experiment.guardrails);
+        let is_guardrail = role == Role::Guardrail
+            || (role == Role::Secondary
+                && !self.is_below_current_level()
+                && guardrails.any(|guardrail| guardrail.metric == key));
+
         let mut metric = ResultMetric {
             metric: key.to_owned(),
             skipped_start_ms,
@@ -357,7 +367,7 @@ impl State {
             lower_is_better: definition.direction() == Direction::LowerIsBetter,
             start_minutes: u32::try_from(definition.window_start_seconds / 60).unwrap_or(0),
             window_minutes: if window == MAX_MINUTE { 0 } else { window },
-            direction_assumed: definition.direction_assumed && role == Role::Guardrail,
+            direction_assumed: definition.direction_assumed && is_guardrail,
             needs_history: definition.needs_history() || definition.cap_quantile != 0.0,
             ..ResultMetric::default()
         };

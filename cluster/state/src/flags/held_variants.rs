@@ -12,6 +12,7 @@ use featureops_proto::log::FlagRecord;
 use featureops_proto::v1::{Flag, HeldVariant};
 
 use crate::State;
+use crate::experiments::layers::limited;
 use crate::flags::above;
 use crate::state::{Key, key};
 
@@ -92,8 +93,10 @@ impl State {
             .map_or("", |design| &design.unit_attribute)
     }
 
-    /// What the flag's held-out users get, with the holdouts' current sizes.
+    /// What the flag's held-out users get, with the holdouts' current sizes. A holdout does not grow into a running experiment.
     pub(crate) fn held_variants(&self, record: &FlagRecord) -> Vec<HeldVariant> {
+        let experiment = self.experiments.get(&record.experiment);
+        let limits = experiment.map_or(&[][..], |running| running.held_variant_limits.as_slice());
         let sized = |held: &HeldVariant| {
             let holdout = self
                 .holdouts
@@ -101,7 +104,7 @@ impl State {
                 .definition
                 .as_ref()?;
             Some(HeldVariant {
-                basis_points: holdout.basis_points,
+                basis_points: limited(limits, &held.holdout, holdout.basis_points),
                 ..held.clone()
             })
         };

@@ -7,6 +7,7 @@ pub(crate) mod earlier_splits;
 pub(crate) mod environments;
 pub(crate) mod held_variants;
 pub(crate) mod intents;
+pub(crate) mod named_users;
 pub(crate) mod prerequisites;
 pub mod relays;
 pub(crate) mod schedules;
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_proto::internal::words::ChangeKind;
-use featureops_proto::log::{FlagHistoryRecord, FlagRecord, Refusal};
+use featureops_proto::log::{ExperimentRecord, FlagHistoryRecord, FlagRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{Allocation, Flag, FlagVersionRecord};
 use featureops_proto::{Collection, ErrorCode, Name, timestamp, timestamp_if_set};
@@ -237,7 +238,11 @@ impl State {
 
     /// The allocation that an experiment serves: while it runs or is paused.
     pub(crate) fn allocation_of(&self, number: u32) -> Option<Allocation> {
-        let record = self.experiments.get(&number)?;
+        self.allocation_from(self.experiments.get(&number)?)
+    }
+
+    /// As [`Self::allocation_of`], for a record that need not be the stored one.
+    pub(crate) fn allocation_from(&self, record: &ExperimentRecord) -> Option<Allocation> {
         if !matches!(record.state(), Phase::Running | Phase::Paused) {
             return None;
         }
@@ -260,7 +265,7 @@ impl State {
                 .iter()
                 .map(|arm| arm.variant.clone())
                 .collect(),
-            experiment_number: number,
+            experiment_number: record.number,
             unit_attribute: definition.unit_attribute.clone(),
             layer: definition.layer.clone(),
             slots: record.layer_slots.clone(),

@@ -106,6 +106,19 @@ pub(crate) fn served_share(flag: &Flag, rollout: &Rollout) -> Option<u32> {
     }
 }
 
+/// The flag's last rollout with the flag's definition, if the rollout has ended and the flag still serves what it left.
+fn left_in_place(record: &FlagRecord) -> Option<(&Rollout, &Flag)> {
+    let rollout = record.rollout.as_ref()?;
+    let definition = record.definition.as_ref()?;
+    let is_overridden =
+        record.archived || definition.disabled || record.trip.is_some() || record.experiment != 0;
+
+    let is_in_place = rollout.end_time.is_some()
+        && !is_overridden
+        && served_share(definition, rollout) == Some(rollout.basis_points);
+    is_in_place.then_some((rollout, definition))
+}
+
 /// The flag with the rollout's variant at a share. A growing share loses no user.
 ///
 /// # Errors
@@ -244,17 +257,38 @@ impl State {
 
     /// The completed rollout whose rare routes are still watched. That ends early if the flag no longer serves what it left.
     pub(crate) fn in_day_after<'r>(&self, record: &'r FlagRecord) -> Option<&'r Rollout> {
-        let rollout = record.rollout.as_ref()?;
-        let definition = record.definition.as_ref()?;
+        let (rollout, _) = left_in_place(record)?;
         let age_ms = self.log_time_ms() - unix_ms(rollout.end_time.as_ref()?);
         let is_watched = !rollout.course.as_ref()?.unjudged_routes.is_empty()
-            && age_ms < DAY_AFTER_PERIODS * self.telemetry_period_ms()
-            && !(record.archived
-                || definition.disabled
-                || record.trip.is_some()
-                || record.experiment != 0)
-            && served_share(definition, rollout) == Some(rollout.basis_points);
+            && age_ms < DAY_AFTER_PERIODS * self.telemetry_period_ms();
         is_watched.then_some(rollout)
+    }
+
+    /// The completed rollout that a rollback undoes, because the kill switch would give its users a third variant.
+    pub(crate) fn completed_to_undo<'r>(&self, record: &'r FlagRecord) -> Option<&'r Rollout> {
+        if self.is_below_current_level() {
+            return None;
+        }
+
+        let (rollout, definition) = left_in_place(record)?;
+        let safe = definition.safe_variant.as_ref()?;
+        let is_undone = rollout.state() == Phase::Completed
+            && rollout.on_harm() == OnHarm::Undo
+            && ![&rollout.control, &rollout.variant].contains(&safe)
+            && definition.variants.contains_key(&rollout.control);
+        is_undone.then_some(rollout)
+    }
+
+    /// Where the flag's completed rollout stands, if a rollback undoes it.
+    #[must_use]
+    pub fn completed_stage(&self, environment: &str, flag: &str) -> Option<GuardStage> {
+        let rollout = self.completed_to_undo(self.flag_record(environment, flag)?)?;
+        Some(GuardStage {
+            variant: rollout.variant.clone(),
+            basis_points: rollout.basis_points,
+            undo_basis_points: Some(rollout.start_basis_points),
+            ..GuardStage::default()
+        })
     }
 
     /// The flag's last rollout and its guardrails by route, during the day after its completion.

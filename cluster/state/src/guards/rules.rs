@@ -233,6 +233,7 @@ fn meaning(metric: &Metric) -> impl PartialEq {
 
 impl State {
     /// Stores the source and direction that each new rule has now, so that a later metric cannot change them.
+    /// A new rule does not get a direction that nobody has chosen.
     #[must_use]
     pub fn pinned_guard(&self, environment: &str, flag: &str, mut guard: Guard) -> Guard {
         let stored = self
@@ -242,7 +243,15 @@ impl State {
         for rule in guard.rules.iter_mut().filter(|rule| !stored.contains(rule)) {
             let resolved = self.resolve_rule(environment, rule);
             rule.source = resolved.source;
-            rule.higher_is_better = resolved.higher_is_better;
+
+            let pinned = GuardRule {
+                higher_is_better: resolved.higher_is_better,
+                ..rule.clone()
+            };
+            let metric = self.metric(environment, &rule.metric);
+            if stored.contains(&pinned) || metric.is_none_or(|metric| !metric.direction_assumed) {
+                *rule = pinned;
+            }
         }
         guard
     }

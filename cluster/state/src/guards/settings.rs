@@ -24,6 +24,8 @@ pub const ID: &str = "default";
 /// The series of requests, which server spans give.
 pub const REQUEST_ERRORS: &str = "server_spans.error";
 pub const REQUEST_DURATION: &str = "server_spans.duration";
+/// How the audit log names the choice of the kill switch.
+pub(crate) const TRIPS_ON_HARM: &str = "a rollback turns on the kill switch";
 const MAX_DEFAULTS: usize = 32;
 const MAX_QUERY_BYTES: usize = 4_096;
 
@@ -117,15 +119,18 @@ impl Resource for GuardSettings {
             .iter()
             .flat_map(|defaults| &defaults.rules)
             .map(rules::option_text);
-        let undo = (self.on_harm() == OnHarm::Undo)
-            .then(|| "a rollback undoes only the rollout".to_owned());
+        let on_harm = match self.on_harm() {
+            OnHarm::Undo => Some("a rollback undoes only the rollout"),
+            OnHarm::Trip => Some(TRIPS_ON_HARM),
+            OnHarm::Unspecified => None,
+        };
         defaults
             .chain(
                 self.prometheus
                     .iter()
                     .map(|_| "a Prometheus server".to_owned()),
             )
-            .chain(undo)
+            .chain(on_harm.map(str::to_owned))
             .chain(
                 self.default_stages
                     .iter()
@@ -231,6 +236,13 @@ impl State {
         self.stored(environment, ID)
             .map(|stored| stored.value)
             .unwrap_or_default()
+    }
+
+    /// An experiment's guardrails on telemetry or queries, also after its end.
+    #[must_use]
+    pub fn experiment_rules(&self, environment: &str, experiment: &str) -> Vec<GuardRule> {
+        let record = self.experiment_record(environment, experiment);
+        record.map_or_else(Vec::new, |record| self.experiment_guard(record))
     }
 
     /// Those of a discarded draft with the same id do not count.

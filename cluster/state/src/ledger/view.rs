@@ -1,10 +1,12 @@
 //! Read-only views of ledgers other than their moments: the time series, the unit sample and budget usage.
 
 use featureops_proto::Name;
+use featureops_proto::internal::value::string_of;
 use featureops_proto::log::{ErasuresRecord, ExperimentRecord};
-use featureops_proto::v1::{MetricInput, SampleStatus};
+use featureops_proto::v1::{Condition, MetricInput, SampleStatus};
 
 use crate::State;
+use crate::flags::named_users::lists_users;
 use crate::ledger::{Group, Ledger, SeriesCell, Stay};
 
 /// Sealed periods of an experiment.
@@ -149,51 +151,15 @@ impl State {
                 .any(|list| list.changed(&[], &[unit]).removed > 0)
     }
 
-    /// The flags that have an override for a key that `is_meant` accepts, each with its environment.
-    pub fn flags_that_force_any(
-        &self,
-        is_meant: &dyn Fn(&str, &str) -> bool,
-        most: usize,
-    ) -> Vec<String> {
-        let forces = |record: &&std::sync::Arc<featureops_proto::log::FlagRecord>| {
-            record
-                .definition
-                .iter()
-                .flat_map(|definition| definition.forced.keys())
-                .any(|key| is_meant(&record.environment, key))
-        };
-
-        let name = |record: &std::sync::Arc<featureops_proto::log::FlagRecord>| {
-            Name::format(
-                &record.environment,
-                featureops_proto::Collection::Flags,
-                &record.flag,
-            )
-        };
-
-        self.flags
-            .values()
-            .filter(forces)
-            .take(most)
-            .map(name)
-            .collect()
-    }
-
-    /// Up to `most` flags and segments with a condition that names the unit, and so stores its key in plain text.
+    /// Up to `most` flags and segments with a condition that has the unit's key as a value, and that an erasure leaves alone.
     #[must_use]
     pub fn definitions_that_name(&self, unit: &str, most: usize) -> Vec<String> {
         use featureops_proto::Collection::{Flags, Segments};
-        use prost_types::value::Kind;
-        let names = |condition: &featureops_proto::v1::Condition| {
-            let is_key = |value: &prost_types::Value| match &value.kind {
-                Some(Kind::StringValue(text)) => text == unit,
-                Some(Kind::NumberValue(number)) => {
-                    condition.attribute == "targetingKey" && number.to_string() == unit
-                }
-                _ => false,
-            };
-
-            !condition.attribute.is_empty() && condition.values.iter().any(is_key)
+        let names = |condition: &Condition| {
+            let mut texts = condition.values.iter().filter_map(string_of);
+            !condition.attribute.is_empty()
+                && !lists_users(condition)
+                && texts.any(|text| text == unit)
         };
 
         let flags = self.flags.iter().filter(|(_, record)| {

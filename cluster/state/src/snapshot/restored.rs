@@ -171,6 +171,7 @@ impl State {
         self.members = MembersRecord::default();
         self.liveness.clear();
         self.close_accounts();
+        self.interrupt_export();
 
         // Raise it only as far as needed, so that an older backup can roll back an upgrade.
         self.feature_level = self.feature_level().max(levels::RESTORED_CLUSTERS);

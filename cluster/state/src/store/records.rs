@@ -15,6 +15,7 @@ use super::resource::{ABSENT, Change, RecordKind, Resource, Stored, WhenFull, sp
 use crate::State;
 use crate::apply::{Context, Outcome, done, invalid, limit_reached, not_found, refuse};
 use crate::flags::{above, check_etag};
+use crate::guards::settings::TRIPS_ON_HARM;
 use crate::replay::levels;
 use crate::state::{Key, key};
 
@@ -377,8 +378,15 @@ impl State {
         if self.feature_level() < BUDGET_LEVEL {
             return Vec::new();
         }
-        let [old, new] = [old.map(|old| old.value.as_slice()), new]
-            .map(|value| value.map(kind.audited).unwrap_or_default());
+        let [old, new] = [old.map(|old| old.value.as_slice()), new].map(|value| {
+            let mut lines = value.map(kind.audited).unwrap_or_default();
+
+            // Earlier releases left out what was their default.
+            if self.is_below_current_level() {
+                lines.retain(|line| line != TRIPS_ON_HARM);
+            }
+            lines
+        });
         let only = |label: &str, lines: &[String], other: &[String]| {
             let unique_lines: Vec<&str> = lines
                 .iter()

@@ -434,3 +434,41 @@ fn below_level_five_rounds_rotate_their_buckets_and_store_no_new_fields() {
         (String::new(), 500 + 2 * 2_503, results.clone())
     );
 }
+
+#[test]
+fn before_the_raise_the_barrier_holds_a_generated_price() {
+    let mut site = Site(Driver::at_level(10));
+    let price = v1::Flag {
+        r#type: v1::ValueType::Number.into(),
+        variants: [("off".to_owned(), 50.0_f64.into())].into(),
+        ..boolean_flag("price")
+    };
+    site.0.done(Command::SetFlag(log::SetFlag {
+        flag: Some(price),
+        ..Default::default()
+    }));
+
+    let campaign = Campaign {
+        flag: "price".to_owned(),
+        no_approval: false,
+        ..definition()
+    };
+    site.0.done(change(Change::Create(campaign), ""));
+    let variant = v1::CampaignVariant {
+        variant: "cheaper".to_owned(),
+        value: Some(45.0_f64.into()),
+        ..Default::default()
+    };
+    done(site.step(Change::Propose(v1::CampaignRound {
+        variants: vec![variant],
+        ..Default::default()
+    })));
+
+    let start = log::Entry {
+        command: Some(change(START, "")),
+        ..Default::default()
+    };
+    assert!(!site.0.state.can_store(&start));
+    site.0.done(change(Change::Review(Review::default()), ""));
+    assert!(site.0.state.can_store(&start));
+}

@@ -4,7 +4,8 @@ use featureops_proto::log::{self, CreateToken, RevokeToken, entry};
 use featureops_proto::timestamp;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{self, Principal, Token};
-use featureops_state::{Effect, MAX_TOKENS, State};
+use featureops_state::store::{CLUSTER, put_record};
+use featureops_state::{Effect, FEATURE_LEVEL, MAX_TOKENS, ROLLING_LEVEL, State};
 
 use crate::driver::{Driver, agent, done, human, refusal, system};
 
@@ -574,4 +575,59 @@ fn from_level_4_only_an_explicit_command_turns_authentication_off() {
     assert!(d.state.has_tokens());
     done(d.command_as(root(), disable()));
     assert!(!d.state.has_tokens());
+}
+
+/// A team's members after the raise. Of its tokens, `anna` stands, `bert` was revoked, and `next` was never created.
+fn members_after_the_raise(later_audit_records: usize) -> Vec<String> {
+    let mut d = Driver::new();
+    d.raise(ROLLING_LEVEL);
+    d.done(create(token("root", &[Role::Admin])));
+    let root = || verified(human("root"));
+    let team = v1::Team {
+        members: ["anna", "bert", "next", "cleo@example.com", "group:shop"]
+            .map(str::to_owned)
+            .into(),
+        ..v1::Team::default()
+    };
+    for command in [
+        create(token("anna", &[Role::Edit])),
+        create(token("bert", &[Role::Edit])),
+        put_record(CLUSTER, "shop", &team, ""),
+        revoke("bert"),
+    ] {
+        done(d.command_as(root(), command));
+    }
+    for _ in 0..later_audit_records {
+        refusal(d.command_as(root(), revoke("next")));
+    }
+    assert_eq!(d.state.teams_listing("bert"), ["shop"]);
+
+    let raise = log::RaiseLevel {
+        feature_level: FEATURE_LEVEL,
+        members: vec![log::MemberLevel {
+            node: 1,
+            release: String::new(),
+            feature_level: FEATURE_LEVEL,
+        }],
+        lost_guardrails: Vec::new(),
+    };
+    done(d.command_as(system(), entry::Command::RaiseLevel(raise)));
+    let stored = d.state.stored::<v1::Team>(CLUSTER, "shop");
+    stored.unwrap().value.members
+}
+
+#[test]
+fn the_raise_takes_revoked_tokens_off_their_teams() {
+    assert_eq!(
+        members_after_the_raise(1),
+        ["anna", "next", "cleo@example.com", "group:shop"]
+    );
+}
+
+#[test]
+fn the_raise_trusts_no_unknown_token_once_the_audit_log_has_dropped_records() {
+    assert_eq!(
+        members_after_the_raise(100_000),
+        ["anna", "cleo@example.com", "group:shop"]
+    );
 }

@@ -389,6 +389,9 @@ pub fn assess(
         note_earlier_decisions(state, plan, &mut inputs);
 
         inputs.stage = state.rollout_stage(&plan.environment, &plan.flag);
+        inputs.completed_stage = state
+            .completed_stage(&plan.environment, &plan.flag)
+            .map(Box::new);
         let next = state.guard_next_share(plan);
         let mut situation = situation(
             state,

@@ -13,11 +13,11 @@ use featureops_actors::supervisor;
 use featureops_cluster::environment::BoxFuture;
 use featureops_core::Core;
 use featureops_core::access::grant::Grant;
+use featureops_core::publish::intake::MetricReader;
 use featureops_core::publish::publisher::Published;
 use featureops_core::store::LossWriter;
 use featureops_evaluation::events::{Reading, nested};
 use featureops_proto::internal::names;
-use featureops_proto::log::event_log::Source as EventSource;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{FactBatch, Outcome, ReportFactsResponse, Verdict};
@@ -140,6 +140,26 @@ pub struct GuardQueue {
     closed: Notify,
 }
 
+/// What a metric reads from an event. `None` if no guardrail watches the metric, or if the event does not count for it.
+fn watched_value(routes: &Routes, metric: &MetricReader, event: &Outcome) -> Option<f64> {
+    if !routes.watches.has_outcome(&metric.key) {
+        return None;
+    }
+
+    // A guardrail can have another direction than its metric.
+    let properties = |name: &str| nested(&event.attributes, name);
+    let reading = if routes.watches.counts_failures(&metric.key) {
+        metric.reader.read_by_value(event.value, &properties)
+    } else {
+        metric.reader.read(event.value, &properties)
+    };
+
+    match reading {
+        Reading::Value(value) => Some(value),
+        _ => None,
+    }
+}
+
 impl GuardQueue {
     fn flags(&self) -> u64 {
         self.routes
@@ -187,7 +207,7 @@ impl GuardQueue {
     /// Keeps the outcomes that a guardrail watches. An event becomes one outcome for each watched metric that reads it.
     /// Pass them to [`Self::push`] once the log has taken the batch for the first time.
     #[must_use]
-    pub fn select(&self, core: &Core, batch: FactBatch, source: EventSource) -> Option<Guarded> {
+    pub fn select(&self, core: &Core, batch: FactBatch) -> Option<Guarded> {
         let FactBatch {
             environment,
             exposures,
@@ -207,41 +227,27 @@ impl GuardQueue {
         let definitions = intake.definitions(environment)?;
         let mut indices = Vec::new();
         let mut selected = Vec::new();
+        let is_valid =
+            |event: &Outcome| !event.unit.is_empty() && event.value.is_none_or(f64::is_finite);
         for (index, event) in (exposures.len() as u32..)
             .zip(outcomes)
-            .filter(|(_, event)| !event.unit.is_empty())
+            .filter(|(_, event)| is_valid(event))
         {
             match definitions.readers(&event.metric) {
-                [only] if only.reader.is_plain() && source == EventSource::Api => {
-                    selected.extend(routes.watches.has_outcome(&only.key).then_some(event));
+                // The usual case needs no copy of the event.
+                [only] if only.reader.is_plain() => {
+                    let value = watched_value(&routes, only, &event);
+                    selected.extend(value.is_some().then_some(Outcome { value, ..event }));
                 }
                 readers => {
-                    for metric in readers
-                        .iter()
-                        .filter(|metric| routes.watches.has_outcome(&metric.key))
-                    {
-                        if let Reading::Value(value) =
-                            metric
-                                .reader
-                                .read(source, event.value, &|name| nested(&event.attributes, name))
-                        {
-                            // A guardrail's successes are reported as 0, also under an event of another name.
-                            let is_success =
-                                event.value == Some(0.0) && metric.reader.counts_any_event();
-                            let value = if is_success && routes.watches.counts_failures(&metric.key)
-                            {
-                                0.0
-                            } else {
-                                value
-                            };
-
-                            selected.push(Outcome {
-                                metric: metric.key.clone(),
-                                value: Some(value),
-                                ..event.clone()
-                            });
-                        }
-                    }
+                    selected.extend(readers.iter().filter_map(|metric| {
+                        let value = watched_value(&routes, metric, &event)?;
+                        Some(Outcome {
+                            metric: metric.key.clone(),
+                            value: Some(value),
+                            ..event.clone()
+                        })
+                    }));
                 }
             }
 

@@ -266,6 +266,14 @@ fn judge(
 
         // A rollout's second comparison covers these, and its decisions open the incidents.
         found.shifted.retain(|_| inputs.scope.is_none());
+
+        // Only the kill switch reaches the users of other rules. Harm among them is only proposed for a rollback.
+        if let Some(stage) = &mut inputs.stage
+            && assessment.spares_rollout()
+        {
+            stage.undo_basis_points = None;
+        }
+
         let mut decisions = protect::decide(&inputs, &assessment);
         if !decisions.is_empty() {
             inputs::count_users(core, plan, &mut inputs);

@@ -375,7 +375,8 @@ impl Writers {
                     continue;
                 };
 
-                let Ok(counted) = entry.fixed_point(*value) else {
+                let Some(value) = *value else { continue };
+                let Ok(counted) = entry.fixed_point(value) else {
                     continue;
                 };
                 let label = |name: &String| {
@@ -400,7 +401,7 @@ impl Writers {
                     time_ms,
                     start_ms: time_ms - time_ms % period_ms,
                     value: if entry.kind == Kind::Mean {
-                        value.unwrap_or(1.0)
+                        value
                     } else {
                         counted as f64
                     },

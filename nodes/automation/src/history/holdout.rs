@@ -73,8 +73,11 @@ fn of_holdout(
                 .is_none_or(|time| unix_ms(&time) > since_ms)
     };
 
+    let limit_in = |experiment: &Experiment| state.holdout_limit(name.id, experiment.number);
     experiments.retain(|experiment| {
-        experiment.start_time.is_some() && (held_from_start(experiment) || held_at_end(experiment))
+        experiment.start_time.is_some()
+            && (held_from_start(experiment) || held_at_end(experiment))
+            && limit_in(experiment) != Some(0)
     });
     let is_shipped =
         |experiment: &Experiment| !experiment.shipped_variant.is_empty() && request.phase != 1;
@@ -83,9 +86,11 @@ fn of_holdout(
         experiments.retain(is_shipped);
     } else {
         // Until a ship, an experiment that divides accounts has no rows for the single users that a holdout takes out of it.
+        // One that a raise has spared serves its variants to the new members.
         experiments.retain(|experiment| {
             experiment.unit_attribute == state.holdout_attribute(experiment.number)
                 && held_from_start(experiment)
+                && limit_in(experiment).is_none()
         });
     }
 
@@ -116,7 +121,7 @@ fn of_holdout(
 
     let cause = if has_run {
         format!(
-            "the experiments of the holdout '{}' divide accounts or began before it, so it is measured only from their ship on; ask after that, without naming a phase",
+            "the experiments of the holdout '{}' divide accounts, or began before it or its raise, so it is measured only from their ship on; ask after that, without naming a phase",
             name.id
         )
     } else {

@@ -4,6 +4,7 @@ use featureops_core::Core;
 use featureops_core::gather::{Gathered, gaps_text};
 use featureops_decision::finding::Finding;
 use featureops_decision::hygiene::{Edits, Evidence, findings};
+use featureops_proto::log::GenerationRecord;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{
     Experiment, ExperimentAnalysis, ExperimentResult, ExperimentStatus, Flag, HygieneFinding,
@@ -11,6 +12,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::{ExperimentView, History, State};
+use featureops_text::format::plural;
 
 use super::obstacles;
 
@@ -21,6 +23,8 @@ pub struct Look {
     proposed_ms: Option<i64>,
     /// The time from which events may wait in Kafka.
     backlog_since_ms: Option<i64>,
+    /// The times of the last phase's start and end.
+    phase: GenerationRecord,
 }
 
 impl Look {
@@ -30,12 +34,14 @@ impl Look {
         let number = Name::parse(&view.last_decision, Collection::Decisions).ok();
         let decision = number.and_then(|name| state.decision(environment, name.id.parse().ok()?));
         let waits = decision.filter(|decision| decision.status() == Status::Proposed);
+        let phase = state.phase_spans(view.experiment.number).pop();
         Self {
             history: state.flag_history(environment, &view.experiment.flag),
             proposed_ms: waits
                 .and_then(|decision| decision.time)
                 .map(|time| unix_ms(&time)),
             backlog_since_ms: state.kafka_backlog_since_ms(environment),
+            phase: phase.map(|span| span.generation).unwrap_or_default(),
         }
     }
 
@@ -81,14 +87,17 @@ impl Look {
         })
     }
 
-    /// Changes of the definition since the start, until the end.
+    /// Changes of the definition since the start, until the end. Those of the audience count only within the last phase.
     fn edits(&self, view: &ExperimentView, started_ms: i64) -> Edits {
         let mut edits = Edits::default();
         let Some(history) = self.history.as_ref().filter(|_| started_ms > 0) else {
             return edits;
         };
         let ended_ms = view.experiment.end_time.as_ref().map_or(i64::MAX, unix_ms);
-        let mut later: Option<Flag> = None;
+        let mut later: Option<(Flag, i64)> = None;
+        let is_in_phase = |at: i64| {
+            at > self.phase.opened_ms && (self.phase.closed_ms == 0 || at < self.phase.closed_ms)
+        };
 
         // Newest first: each definition is held against the one before it, down to that of the start.
         for version in history.newest_first() {
@@ -96,12 +105,12 @@ impl Look {
             let Some(definition) = version.definition.filter(|_| at < ended_ms) else {
                 continue;
             };
-            if let Some(later) = later.replace(definition.clone()) {
+            if let Some((later, later_ms)) = later.replace((definition.clone(), at)) {
                 let value = |flag: &Flag, variant: &str| flag.variants.get(variant).cloned();
                 let mut arms = view.experiment.arms.iter();
                 if arms.any(|arm| value(&later, &arm.variant) != value(&definition, &arm.variant)) {
                     edits.arms += 1;
-                } else if served(&later) != served(&definition) {
+                } else if is_in_phase(later_ms) && served(&later) != served(&definition) {
                     edits.audience += 1;
                 }
             }
@@ -215,6 +224,25 @@ fn of_gaps(gathered: &Gathered, experiment: &Experiment) -> Option<HygieneFindin
     })
 }
 
+/// Counts the users who have lost their variant, although their phase goes on.
+fn of_departures(core: &Core, experiment: &Experiment) -> Option<HygieneFinding> {
+    let key = core.unit_key.get()?;
+    let hash = |user: &str| key.hash(user.as_bytes());
+    let users = core
+        .replica
+        .read(|state| state.departed_users(experiment.number, hash))?;
+
+    (users > 0).then(|| HygieneFinding {
+        id: "departed".to_owned(),
+        text: format!(
+            "A segment's list or an override has taken the variant from up to {}. The result still counts such users for it, \
+             which understates the effect by about their share.",
+            plural(users, "enrolled user")
+        ),
+        blocks: false,
+    })
+}
+
 /// As [`annotate_status`], with the nodes' answers to [`obstacles::question`].
 pub fn annotate_status_with(
     core: &Core,
@@ -238,6 +266,7 @@ pub fn annotate_status_with(
             &mut status.hygiene,
             status.result.as_mut(),
         );
+        status.hygiene.extend(of_departures(core, experiment));
         status.hygiene.extend(of_gaps(gathered, experiment));
         add_to_result(&status.hygiene, status.result.as_mut());
     }
@@ -262,6 +291,7 @@ pub fn annotate_analysis_with(
             &mut analysis.hygiene,
             analysis.result.as_mut(),
         );
+        analysis.hygiene.extend(of_departures(core, &experiment));
         analysis.hygiene.extend(of_gaps(gathered, &experiment));
         add_to_result(&analysis.hygiene, analysis.result.as_mut());
     }

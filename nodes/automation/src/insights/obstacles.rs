@@ -371,7 +371,11 @@ impl Obstacles {
         experiment: &Experiment,
         enrolled: u64,
     ) -> bool {
-        let Some(start_ms) = experiment.start_time.as_ref().map(unix_ms) else {
+        // Everyone enrolls anew in each phase.
+        let phase = core
+            .replica
+            .read(|state| state.phase_spans(experiment.number).pop());
+        let Some(start_ms) = phase.map(|span| span.generation.opened_ms) else {
             return false;
         };
         if enrolled == 0 {

@@ -388,6 +388,25 @@ pub(super) fn is_exhausted(view: &ExperimentView, result: &ExperimentResult) -> 
         && complete_ms.is_some_and(|ms| ms <= view.inputs.log_time_ms)
 }
 
+/// Whether the phase has ended without a variant that is ready to ship, so that waiting cannot help.
+fn is_cut_short(view: &ExperimentView, found: &Judgement) -> bool {
+    let optimizer = view.inputs.optimizer.as_ref();
+    let follow_up = optimizer.and_then(|optimizer| optimizer.follow_up.as_ref());
+    let is_ready = found.assessment.winner().is_some()
+        && found.doubtful.is_empty()
+        && found.result.open_guardrails.is_empty();
+
+    follow_up.is_some_and(|follow_up| follow_up.end_ms != 0) && !is_ready
+}
+
+const fn after_cut(view: &ExperimentView) -> &'static str {
+    if view.experiment.enrollment_close_time.is_some() {
+        "Its phase ended when users lost their variants, and no more can join, so stop the experiment."
+    } else {
+        "Its phase ended when users lost their variants. Let them in again to start a new phase, or stop the experiment."
+    }
+}
+
 /// Names no command, because the console shows it too.
 fn action(view: &ExperimentView, found: &Judgement) -> String {
     let result = &found.result;
@@ -428,6 +447,7 @@ fn action(view: &ExperimentView, found: &Judgement) -> String {
             "It has no winner, and ends automatically.".to_owned()
         }
         _ if has_no_winner(result) => "Stop the experiment.".to_owned(),
+        _ if is_cut_short(view, found) => after_cut(view).to_owned(),
         (_, Reading::Better) if found.assessment.winner().is_some() && !found.awaited_loads.is_empty() => {
             format!(
                 "Load the latest events of the guardrail {}; the ship waits for them.",

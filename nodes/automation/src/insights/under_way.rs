@@ -192,6 +192,9 @@ fn add_evidence(
             concern.summary = format!("The rollout of {flag} reaches no user");
         }
         (Subject::Rollout, _) => {
+            if *reason == Reason::Undone {
+                concern.summary = format!("The rollout of {flag} was undone");
+            }
             concern.time_ms = unix_ms(&state.rollout(environment, flag)?.stage_time?);
             concern.detail = rollout::stalled(state, environment, flag)?;
         }

@@ -17,6 +17,7 @@ use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::cleanup_decision::Action;
+use featureops_proto::v1::decision::Action as DecisionAction;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{
     CleanupDecision, Experiment, FinishedRollout, Flag, FlagVersionRecord, StaleReport,
@@ -228,7 +229,15 @@ impl Collector<'_> {
                 .filter(|experiment| experiment.flag == key)
                 .collect();
 
-            for finished in edits(&versions) {
+            let rollbacks: Vec<String> = replica.read(|state| {
+                state
+                    .flag_decisions(environment, key)
+                    .filter(|decision| decision.action() == DecisionAction::Trip)
+                    .map(|decision| decision.name.clone())
+                    .collect()
+            });
+
+            for finished in edits(&versions, &rollbacks) {
                 if !flag_experiments
                     .iter()
                     .any(|experiment| impact::runs_at(experiment, finished.start_ms))
@@ -319,9 +328,10 @@ impl Collector<'_> {
 }
 
 /// Turns a flag's edits into training examples.
-/// An edit counts as a failure if the flag is killed, reverted or disabled within a day.
+/// An edit counts as a failure if the flag is killed, reverted or disabled within a day, or if one of the decisions in
+/// `rollbacks` undoes its rollout.
 /// Each step of a manual ramp is an example of its own.
-fn edits(versions: &[FlagVersionRecord]) -> Vec<Finished> {
+fn edits(versions: &[FlagVersionRecord], rollbacks: &[String]) -> Vec<Finished> {
     let mut edits = Vec::<Finished>::new();
     let mut current = None::<&Flag>;
     for version in versions {
@@ -342,7 +352,8 @@ fn edits(versions: &[FlagVersionRecord]) -> Vec<Finished> {
         let mut is_rollback = matches!(
             ChangeKind::of(&version.change),
             Some(ChangeKind::Trip | ChangeKind::Revert)
-        ) || after.disabled;
+        ) || after.disabled
+            || rollbacks.contains(&version.decision);
         if let Some(watched) = edits.last_mut().filter(|last| time_ms < last.end_ms) {
             let [original, _] = &watched.flags;
             is_rollback |= serves_alike(original, after);
@@ -531,7 +542,7 @@ mod tests {
             ..FlagVersionRecord::default()
         });
 
-        let found: Vec<_> = edits(&versions)
+        let found: Vec<_> = edits(&versions, &[])
             .iter()
             .map(|edit| (edit.start_ms / HOUR_MS, edit.end_ms / HOUR_MS, edit.failed))
             .collect();

@@ -108,12 +108,7 @@ fn summed(state: &State, environment: &str, name: &str) -> Metric {
         kind: Kind::Mean.into(),
         event,
         filter,
-        // Naming it keeps an event without a value from counting as 1.
-        value_property: if property.is_empty() {
-            "value".to_owned()
-        } else {
-            property
-        },
+        value_property: property,
         ..Metric::default()
     }
 }

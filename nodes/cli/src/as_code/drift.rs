@@ -1,4 +1,4 @@
-//! Decides what a file with `drift: keep` writes: what it has changed since it was last applied, and nothing else.
+//! Decides what a file writes: what it has changed since it was last applied, and nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,6 +13,7 @@ use featureops_text::three_way::{self, Conflict, Merged, Sides};
 use prost::Message as _;
 use prost_types::Timestamp;
 
+use super::copies::Exported;
 use super::file::Definitions;
 use super::plan::{Place, hold, with_live_ids};
 use super::source::Source;
@@ -23,7 +24,7 @@ const UNKNOWN: u64 = 0;
 const WHOLE: &str = "definition";
 /// The digest of the targeting as the node stores it, where that differs from the file's.
 pub const SETTLED: &str = "settled";
-/// No digest, but the time of the latest `export --into` that was applied, in Unix milliseconds.
+/// No digest, but the time of the latest `export` that was applied, in Unix milliseconds.
 pub const EXPORTED: &str = "exported";
 
 /// Which side wins where both have changed.
@@ -32,6 +33,8 @@ pub struct Choice<'a> {
     pub keep: bool,
     /// Empty: every conflict. Otherwise the entries with these keys, also where only the environment has changed.
     pub overwrite: Option<&'a [String]>,
+    /// The file wins everywhere, and whatever it lacks counts as deleted from it.
+    pub replaces: bool,
 }
 
 pub struct Drift<'a> {
@@ -39,6 +42,7 @@ pub struct Drift<'a> {
     environment: &'a str,
     choice: Choice<'a>,
     base: BTreeMap<String, Entry>,
+    exported: Exported,
     /// Before the first `apply`: what an export had and the files no longer have, as if it had been applied.
     deleted: BTreeMap<String, Entry>,
     /// The flags that files of other names have.
@@ -73,6 +77,7 @@ impl<'a> Drift<'a> {
         environment: &'a str,
         choice: Choice<'a>,
         base: AppliedFile,
+        exported: Exported,
     ) -> Self {
         let record = AppliedFile {
             id: base.id,
@@ -83,6 +88,7 @@ impl<'a> Drift<'a> {
             environment,
             choice,
             base: base.entries,
+            exported,
             deleted: BTreeMap::new(),
             other_flags: base.other_flags,
             room_bytes: MAX_SAID_BYTES,
@@ -112,6 +118,7 @@ impl<'a> Drift<'a> {
     /// Settles a difference by the caller's choice. `Both` remains for a conflict.
     fn chosen(&self, key: &str, changed: Changed, is_seen: bool) -> Changed {
         match (changed, self.choice.overwrite) {
+            _ if self.choice.replaces => Changed::File,
             (_, Some(keys)) if keys.iter().any(|overwritten_key| overwritten_key == key) => {
                 Changed::File
             }
@@ -126,10 +133,11 @@ impl<'a> Drift<'a> {
     fn report(&mut self, section: &'static str, key: &str, changed: Changed, what: &str) {
         let place = self.source.place(section, key);
         let environment = self.environment;
+        let is_exported = section == "flags" && self.exported.flags.contains_key(key);
         match changed {
             Changed::File => {}
             Changed::Here => self.kept.push(format!("{place}: {what} stays as it was changed in {environment}")),
-            Changed::Both if self.once_had(section, key).is_some() => {
+            Changed::Both if is_exported || self.once_had(section, key).is_some() => {
                 self.conflicts.push(format!("{place}: {what} has changed both in the file and in {environment}"));
             }
             Changed::Both => self.conflicts.push(format!(
@@ -183,7 +191,7 @@ impl<'a> Drift<'a> {
         let Some(export) = self.source.first_export_time(self.environment) else {
             return;
         };
-        if !self.base.is_empty() {
+        if !self.base.is_empty() || self.choice.replaces {
             return;
         }
         let is_before = |time: Option<Timestamp>| {
@@ -315,7 +323,8 @@ impl<'a> Drift<'a> {
 
     /// Only a flag that is new in the file comes back.
     fn stays_archived(&mut self, key: &str, is_known: bool) -> bool {
-        let changed = if is_known || self.base.is_empty() {
+        let is_exported = self.exported.flags.contains_key(key);
+        let changed = if is_known || is_exported || self.base.is_empty() {
             Changed::Here
         } else {
             Changed::File
@@ -344,7 +353,7 @@ impl<'a> Drift<'a> {
         stays
     }
 
-    /// The live flag with the file's edit of a part. `None` unless the record has the part as it was last applied.
+    /// The live flag with the file's edit of a part. `None` unless the part is known as it was last applied or exported.
     fn merged_part(
         &self,
         key: &str,
@@ -353,8 +362,14 @@ impl<'a> Drift<'a> {
         edited: &Flag,
         current: &Flag,
     ) -> Option<Merged<Flag>> {
-        let Some(Said::Flag(base)) = &self.base.get(&format!("flags.{key}"))?.said else {
-            return None;
+        let base = match self
+            .base
+            .get(&format!("flags.{key}"))
+            .map(|entry| &entry.said)
+        {
+            Some(Some(Said::Flag(said))) => said,
+            Some(_) => return None,
+            None => self.exported.flags.get(key)?,
         };
         if !LIST_PARTS.contains(&part) || digests(base).get(part) != Some(&applied_digest) {
             return None;
@@ -386,6 +401,7 @@ impl<'a> Drift<'a> {
             .has_seen("flags", key, self.environment, live.update_time);
         let mut base = base
             .or_else(|| is_seen.then(|| ours.clone()))
+            .or_else(|| self.exported.flags.get(key).map(digests))
             .unwrap_or_default();
         let mut settled = with_live_ids(flag.clone(), live);
         let _ = featureops_state::settle_sticky_splits(&mut settled, Some(live));
@@ -602,7 +618,14 @@ impl<'a> Drift<'a> {
         let changed = live.map(|(exists, updated)| {
             let is_seen =
                 section != "lists" && self.source.has_seen(shown, key, self.environment, updated);
-            self.chosen(key, self.changed(&path, said, exists), is_seen)
+            let changed = match (
+                self.changed(&path, said, exists),
+                self.exported.changed.get(&path),
+            ) {
+                (Changed::Both, Some(side)) if !is_seen => *side,
+                (changed, _) => changed,
+            };
+            self.chosen(key, changed, is_seen)
         });
 
         changed
@@ -627,11 +650,16 @@ impl<'a> Drift<'a> {
         changed == Some(Changed::File)
     }
 
-    /// Whether the file has changed an entry that is no flag since it was last applied.
+    /// Whether the file has changed an entry that is no flag since it was last applied or exported.
     pub fn is_edited(&self, section: &'static str, key: &str, definition: &[u8]) -> bool {
+        let path = format!("{section}.{key}");
+        if self.exported.changed.get(&path) == Some(&Changed::Here) {
+            return false;
+        }
+
         let applied = self
             .base
-            .get(&format!("{section}.{key}"))
+            .get(&path)
             .and_then(|entry| entry.parts.get(WHOLE));
         applied != Some(&xxhash_rust::xxh3::xxh3_64(definition))
     }
@@ -648,14 +676,14 @@ impl<'a> Drift<'a> {
         if is_shared == Some(true) {
             self.record.entries.insert(path, Entry::default());
         }
-        is_shared == Some(false)
+        is_shared == Some(false) || self.choice.replaces
     }
 
     /// Whether a flag or segment that has left the file is removed. `flag` is the live one.
     pub fn removes(&mut self, section: &'static str, key: &str, flag: Option<&Flag>) -> bool {
         let path = format!("{section}.{key}");
         let Some(base) = self.once_had(section, key) else {
-            return false;
+            return self.choice.replaces;
         };
         let is_same = |flag: &Flag| {
             let empty = digests(&Flag::default());

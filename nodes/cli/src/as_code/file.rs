@@ -287,7 +287,7 @@ pub fn by_key<T>(all: Vec<T>, name: impl Fn(&T) -> &str) -> BTreeMap<String, T> 
 
 impl Definitions {
     /// Whether higher is better by the metric that a guardrail reads. `None` for telemetry, and for an unknown metric.
-    pub fn direction_of(&self, rule: &GuardRule) -> Option<bool> {
+    fn direction_of(&self, rule: &GuardRule) -> Option<bool> {
         let metric = self.metrics.get(&rule.metric)?;
         (rule.source() != Source::Telemetry).then(|| metric.direction() != Direction::LowerIsBetter)
     }

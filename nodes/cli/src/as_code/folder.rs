@@ -47,17 +47,11 @@ pub async fn export(session: &Session, folder: &Path, added: &[String]) -> Resul
     }
     check_environments(session, &environments).await?;
 
-    let mut sessions = Vec::new();
+    let mut comparisons = Vec::new();
     for environment in in_order(&environments) {
         let mut there = session.clone();
         there.settings.environment.clone_from(environment);
-        sessions.push(there);
-    }
-
-    let settled = super::settled_stamps(&sessions).await?;
-    let mut comparisons = Vec::new();
-    for (there, stamp) in sessions.iter().zip(settled) {
-        comparisons.push(compare(there, &source, stamp, is_new).await?);
+        comparisons.push(compare(&there, &source, is_new).await?);
     }
 
     let mut roots: Vec<Fields> = source.files.iter().map(|file| file.root.clone()).collect();
@@ -119,17 +113,7 @@ fn open(folder: &Path) -> Result<(Source, bool), Failure> {
         ));
     }
 
-    let source = Source::open(folder)?;
-    if !source.keeps_drift {
-        let message = format!(
-            "{} does not say 'drift: keep', so the cluster has no record of what was applied",
-            folder.display()
-        );
-        return Err(
-            Failure::usage(message).note("add that line at the top of a file, and apply it once")
-        );
-    }
-    Ok((source, false))
+    Ok((Source::open(folder)?, false))
 }
 
 async fn check_environments(
@@ -172,14 +156,9 @@ fn entries(definitions: &Definitions) -> Result<Entries, Failure> {
     Ok(all)
 }
 
-async fn compare(
-    session: &Session,
-    source: &Source,
-    stamp: Option<String>,
-    is_new: bool,
-) -> Result<Comparison, Failure> {
+async fn compare(session: &Session, source: &Source, is_new: bool) -> Result<Comparison, Failure> {
     let environment = &session.settings.environment;
-    let live = super::fetch(session).await?;
+    let (live, stamp) = Box::pin(super::fetch_stamped(session)).await?;
     let request = v1::GetAppliedFileRequest {
         parent: session.parent(),
         id: source.name.clone(),
@@ -193,15 +172,20 @@ async fn compare(
         stamp,
     };
 
+    let timed = super::timed_flags(session).await?;
     let is_known = source.environments.contains(environment) || !applied.entries.is_empty();
     if is_known && !is_new {
         comparison
-            .keep_unapplied_edits(session, source, &live, applied)
+            .keep_unapplied_edits(session, source, &live, &timed, applied)
             .await?;
     }
     comparison.warn(&live);
-    let is_exported = |key: &str| comparison.wanted.contains_key(&("flags", key.to_owned()));
-    super::warn_of_timed_changes(session, is_exported).await?;
+    let is_copied = |key: &&String| {
+        let place = ("flags", (*key).clone());
+        let wanted = comparison.wanted.get(&place);
+        wanted.is_some() && wanted != comparison.said.get(&place)
+    };
+    super::confirm_lost_ends(session, timed.iter().filter(is_copied))?;
     Ok(comparison)
 }
 
@@ -212,16 +196,24 @@ impl Comparison {
         session: &Session,
         source: &Source,
         live: &Definitions,
+        timed: &BTreeSet<String>,
         mut applied: v1::AppliedFile,
     ) -> Result<(), Failure> {
         let live_entries = std::mem::take(&mut self.wanted);
         let choice = Choice {
             keep: true,
-            overwrite: None,
+            ..Choice::default()
         };
         let mut merged = source.read_for(&self.environment)?;
-        super::copies::count_as_applied(session, source, &merged, live, &mut applied).await?;
-        let mut drift = Drift::new(source, &session.settings.environment, choice, applied);
+        let exported =
+            super::copies::count_as_applied(session, source, &merged, live, &mut applied).await?;
+        let mut drift = Drift::new(
+            source,
+            &session.settings.environment,
+            choice,
+            applied,
+            exported,
+        );
         drift.note_deletions(&merged, live);
 
         // What the files once had was taken out on purpose, and what named files never had may belong to others.
@@ -240,13 +232,10 @@ impl Comparison {
         self.wanted = entries(&merged)?;
 
         merged.flags.clear();
-        let plan = Plan::new(session, merged, live, false, Some(drift)).await?;
-        let (drifted, segments) = plan
-            .drift
-            .map(|drift| (drift.drifted, drift.merged_segments))
-            .unwrap_or_default();
+        let plan = Plan::new(session, merged, live, false, drift).await?;
+        let drifted = plan.drift.drifted;
         let merged_segments = entries(&Definitions {
-            segments,
+            segments: plan.drift.merged_segments,
             ..Definitions::default()
         })?;
         let is_segment = |((section, _), _): &(Place, Fields)| *section == "segments";
@@ -275,11 +264,10 @@ impl Comparison {
             }
         }
 
-        // A rollout or an experiment still changes its flag, so a copy would soon conflict with it.
-        let in_motion = live
-            .flags
-            .iter()
-            .filter(|(_, flag)| flag.rollout_basis_points.is_some() || flag.allocation.is_some());
+        // A rollout, an experiment or the end of a timed change still changes its flag, so a copy would soon conflict with it.
+        let in_motion = live.flags.iter().filter(|(key, flag)| {
+            flag.rollout_basis_points.is_some() || flag.allocation.is_some() || timed.contains(*key)
+        });
         for (key, _) in in_motion {
             let place = ("flags", key.clone());
             if let Some(said) = self.said.get(&place) {

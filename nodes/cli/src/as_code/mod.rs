@@ -14,9 +14,10 @@ pub mod source;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
 use featureops_core::targeting::intent::uncopied_end;
+use featureops_proto::unix_ms;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{self, ChangeRequest};
 use featureops_terminal::failure::{Exit, Failure};
@@ -32,21 +33,22 @@ use serde_json::{Value as Json, json};
 
 use crate::listing::{MAX_LISTED, read_pages};
 
-/// Longer than two ticks of the cluster's clock.
-const TICKS: std::time::Duration = std::time::Duration::from_millis(1_200);
+const CLOCK_POLL: std::time::Duration = std::time::Duration::from_millis(100);
+/// Together they take longer than two ticks of the cluster's clock.
+const MAX_CLOCK_POLLS: usize = 12;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   featureops export --into flags --environments staging,production   # create the folder that CI applies
   featureops export --into flags                                     # copy later changes in the console back into it
-  featureops export --drift keep > flags.yaml                        # one environment, as one file
+  featureops export > flags.yaml                                     # one environment, as one file
 
 A trip, an experiment and a segment's list are not definitions, and are not in the file.")]
 pub struct ExportArgs {
     /// Print the file's JSON Schema instead.
     #[arg(long)]
     schema: bool,
-    /// Make `apply` write only what the file changes, and keep what was changed elsewhere. Use it for CI.
+    /// Write `drift: keep` into the file, so that even `apply --overwrite` replaces only what conflicts with it.
     #[arg(long, value_name = "keep", value_parser = ["keep"], hide_possible_values = true)]
     drift: Option<String>,
     /// Create this folder of flags files, or update it with what was changed outside git. Comments stay.
@@ -81,13 +83,13 @@ pub struct PlanArgs {
 struct FileArgs {
     /// A file as `export` writes it, or a folder of them; `-` reads standard input.
     file: PathBuf,
-    /// Also archive the flags and delete the segments that the file lacks. With `drift: keep`, only those that it once had.
+    /// Also archive the flags and delete the segments that the file once had, and now lacks.
     #[arg(long)]
     prune: bool,
-    /// With `drift: keep`: where the file and the environment have both changed, keep the environment's.
+    /// Where the file and the environment have both changed, keep the environment's.
     #[arg(long)]
     keep: bool,
-    /// With `drift: keep`: let the file win every conflict, or overwrite only these entries completely.
+    /// Overwrite these entries, or else all that was changed elsewhere; --prune then removes whatever the file lacks. Without keys, a file that says `drift: keep` only wins its conflicts.
     #[arg(long, value_name = "KEY,...", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
     overwrite: Option<Vec<String>>,
     /// Also write the rules of tripped flags, so that a fix is in place before the resume. They stay tripped.
@@ -97,7 +99,7 @@ struct FileArgs {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "All differences become one change request. A flag that is tripped, rolling out or in an experiment stays as it is.
+    after_help = "What the file has changed becomes one change request, and what was changed elsewhere stays. A flag that is tripped, rolling out or in an experiment stays as it is.
 With -o json, `state` is applied, waiting, unchanged or conflict."
 )]
 pub struct ApplyArgs {
@@ -106,8 +108,8 @@ pub struct ApplyArgs {
     /// Why, for the audit log and for whoever approves it.
     #[arg(long, default_value = "Apply the flags file")]
     reason: String,
-    /// Apply the rest, but exit with 4 while an edit waits for a trip, rollout or experiment to end. Use it in CI.
-    #[arg(long)]
+    /// Apply the rest, but exit with 4 while an edit waits for a trip, rollout or experiment to end. With =false, exit with 0.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value_t = true, default_missing_value = "true", action = ArgAction::Set, value_name = "BOOL")]
     fail_on_held: bool,
     #[command(flatten)]
     write: WriteArgs,
@@ -178,11 +180,8 @@ async fn fetch(session: &Session) -> Result<Definitions, Failure> {
     })
 }
 
-/// Names the exported flags that have a timed change. A file holds what they serve now, but not the end.
-async fn warn_of_timed_changes(
-    session: &Session,
-    is_exported: impl Fn(&str) -> bool,
-) -> Result<(), Failure> {
+/// The keys of the flags that have a timed change under way.
+async fn timed_flags(session: &Session) -> Result<BTreeSet<String>, Failure> {
     let environment = &session.settings.environment;
     let filters = v1::ListSchedulesRequest {
         parent: session.parent(),
@@ -190,18 +189,34 @@ async fn warn_of_timed_changes(
     };
     let pending = pages::all(filters, |page| session.read(page)).await?;
 
-    let keys: BTreeSet<&str> = pending
+    let ends = pending
         .schedules
-        .iter()
-        .filter(|schedule| uncopied_end(schedule, environment).is_some())
-        .map(|schedule| schedule.flag.as_str())
-        .collect();
-    for key in keys.into_iter().filter(|key| is_exported(key)) {
+        .into_iter()
+        .filter(|schedule| uncopied_end(schedule, environment).is_some());
+    Ok(ends.map(|schedule| schedule.flag).collect())
+}
+
+/// A file holds what a flag serves during a timed change, but not the end. Applied elsewhere, the change would last for ever.
+fn confirm_lost_ends<'k>(
+    session: &Session,
+    keys: impl Iterator<Item = &'k String>,
+) -> Result<(), Failure> {
+    let keys: Vec<&String> = keys.collect();
+    if keys.is_empty() {
+        return Ok(());
+    }
+
+    let environment = &session.settings.environment;
+    for key in keys {
         progress(&format!(
-            "warning: flag {key} has a timed change in {environment}, and a file cannot hold its end; export again once that has ended"
+            "warning: flag {key} has a timed change in {environment}, and a file cannot hold its end"
         ));
     }
-    Ok(())
+    let confirmed = session.confirm("Export the flags as they are now, without an end?");
+    confirmed.map_err(|failure| {
+        Failure::new(failure.exit, "nothing was exported")
+            .note("export once the change has ended, or add --yes to export it without its end")
+    })
 }
 
 /// The time of the last change to a flag or segment.
@@ -214,19 +229,33 @@ fn last_change(live: &Definitions) -> Option<Timestamp> {
         .max_by_key(|time| (time.seconds, time.nanos))
 }
 
-/// For each session's environment, the value of `exported`. What is fetched afterwards includes every change up to its time.
-async fn settled_stamps(sessions: &[Session]) -> Result<Vec<Option<String>>, Failure> {
-    let mut stamps = Vec::new();
-    for session in sessions {
-        let time = last_change(&fetch(session).await?);
-        stamps.push(time.map(|time| format!("{} at {time}", session.settings.environment)));
+/// Waits until no further change can get this time, because the cluster's clock moves in ticks. Only a change of the present
+/// tick causes a wait.
+async fn wait_until_after(session: &Session, time: Timestamp) -> Result<(), Failure> {
+    for _ in 0..MAX_CLOCK_POLLS {
+        let clock = session.read(v1::GetClockRequest {}).await?;
+        if clock
+            .cluster_time
+            .is_some_and(|now| unix_ms(&now) > unix_ms(&time))
+        {
+            break;
+        }
+        tokio::time::sleep(CLOCK_POLL).await;
     }
+    Ok(())
+}
 
-    // The cluster's clock moves in ticks. Only after the next one can no further change get the same time.
-    if stamps.iter().any(Option::is_some) {
-        tokio::time::sleep(TICKS).await;
-    }
-    Ok(stamps)
+/// The definitions, and the value of `exported` for them. They include every change up to its time.
+async fn fetch_stamped(session: &Session) -> Result<(Definitions, Option<String>), Failure> {
+    let first = fetch(session).await?;
+    let Some(time) = last_change(&first) else {
+        return Ok((first, None));
+    };
+    wait_until_after(session, time).await?;
+
+    let live = fetch(session).await?;
+    let stamp = copies::stamp(&session.settings.environment, time, &live)?;
+    Ok((live, Some(stamp)))
 }
 
 pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> {
@@ -237,15 +266,7 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
         return Box::pin(folder::export(session, path, &args.environments)).await;
     }
 
-    let stamp = match args.drift {
-        Some(_) => settled_stamps(std::slice::from_ref(session))
-            .await?
-            .pop()
-            .flatten(),
-        None => None,
-    };
-
-    let mut live = fetch(session).await?;
+    let (mut live, stamp) = Box::pin(fetch_stamped(session)).await?;
     live.flags.retain(|_, flag| !flag.archived);
     for (key, reason) in live
         .flags
@@ -257,7 +278,9 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
         ));
     }
 
-    warn_of_timed_changes(session, |key| live.flags.contains_key(key)).await?;
+    let timed = timed_flags(session).await?;
+    let is_exported = |key: &&String| live.flags.contains_key(*key);
+    confirm_lost_ends(session, timed.iter().filter(is_exported))?;
 
     for (key, _) in live
         .segments
@@ -270,10 +293,11 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
     }
 
     let mut sections = live.write()?;
-    if let Some(drift) = args.drift {
-        let exported = stamp.map(|stamp| ("exported", stamp.into()));
-        sections.splice(..0, [("drift", drift.into())].into_iter().chain(exported));
-    }
+    let settings = [("drift", args.drift), ("exported", stamp)].into_iter();
+    sections.splice(
+        ..0,
+        settings.filter_map(|(name, value)| Some((name, Json::from(value?)))),
+    );
 
     if matches!(session.settings.output, Output::Json) {
         return print(&format!("{:#}\n", sections.into_iter().collect::<Json>()));

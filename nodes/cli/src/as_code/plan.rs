@@ -20,17 +20,13 @@ use super::file::Definitions;
 /// An entry's section and key.
 pub type Place = (&'static str, String);
 
-#[derive(Default)]
 pub struct Plan<'a> {
     pub operations: Vec<(Place, Operation)>,
     /// Differences that stay, and why.
     pub notes: Vec<String>,
     /// By flag: the file's edit that waits for the end of a trip, a rollout or an experiment.
     pub held: BTreeMap<String, String>,
-    /// The flags that are off, and that it turns on.
-    pub turned_on: Vec<String>,
-    /// For a file with `drift: keep`.
-    pub drift: Option<Drift<'a>>,
+    pub drift: Drift<'a>,
 }
 
 /// Why a file may not change what a flag serves now.
@@ -136,14 +132,14 @@ impl<'a> Plan<'a> {
         mut file: Definitions,
         live: &Definitions,
         prune: bool,
-        mut drift: Option<Drift<'a>>,
+        mut drift: Drift<'a>,
     ) -> Result<Self, Failure> {
-        drift
-            .iter_mut()
-            .for_each(|drift| drift.merge_flags(&mut file, live));
+        drift.merge_flags(&mut file, live);
         let mut plan = Self {
+            operations: Vec::new(),
+            notes: Vec::new(),
+            held: BTreeMap::new(),
             drift,
-            ..Self::default()
         };
 
         let file = &file;
@@ -189,9 +185,7 @@ impl<'a> Plan<'a> {
         live: Option<(bool, Option<Timestamp>)>,
         operation: Operation,
     ) {
-        if self.drift.as_mut().map_or(live.is_some(), |drift| {
-            drift.admits(section, key, definition, live)
-        }) {
+        if self.drift.admits(section, key, definition, live) {
             self.push(section, key, operation);
         }
     }
@@ -264,7 +258,7 @@ impl<'a> Plan<'a> {
             let present = live.segments.get(key).cloned().unwrap_or_default();
             let count = self.operations.len();
             let lacks_list = wanted.unit_count == 0 && present.unit_count > 0;
-            let has_dropped_list = self.drift.as_ref().is_some_and(|drift| drift.had_list(key));
+            let has_dropped_list = self.drift.had_list(key);
             let nobody = (lacks_list && has_dropped_list).then(Vec::new);
             if let Some(users) = file.lists.get(key).or(nobody.as_ref()) {
                 let segment = Segment {
@@ -297,12 +291,7 @@ impl<'a> Plan<'a> {
             }
 
             let wanted = definition::segment(wanted.clone());
-            let segment = match &mut self.drift {
-                Some(drift) => drift.admitted_segment(key, &wanted, &present),
-                None => {
-                    Some(wanted).filter(|wanted| *wanted != definition::segment(present.clone()))
-                }
-            };
+            let segment = self.drift.admitted_segment(key, &wanted, &present);
             if segment.is_some() {
                 let writes_list = count < self.operations.len();
                 let request = v1::SetSegmentRequest {
@@ -321,13 +310,6 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// With `drift: keep`, a request that waits must not replace a later edit.
-    fn etag(&self, etag: Option<&String>) -> String {
-        etag.filter(|_| self.drift.is_some())
-            .cloned()
-            .unwrap_or_default()
-    }
-
     /// Ratios come after their parts.
     async fn add_metrics(
         &mut self,
@@ -340,7 +322,9 @@ impl<'a> Plan<'a> {
         }) {
             let present = live.metrics.get(key);
             let metric = Some(wanted.clone());
-            let etag = self.etag(present.map(|live_metric| &live_metric.etag));
+            let etag = present
+                .map(|live_metric| live_metric.etag.clone())
+                .unwrap_or_default();
             let operation = Operation::SetMetric(v1::SetMetricRequest {
                 metric,
                 etag,
@@ -404,23 +388,13 @@ impl<'a> Plan<'a> {
                         featureops_text::title::of_edit(Some(present), &settled),
                     );
 
-                    let next = if self.drift.is_some() {
-                        "apply"
-                    } else {
-                        "export"
-                    };
-
                     self.notes.push(format!(
-                        "flag {key} {reason}, so the file cannot change its {}; {next} again once that has ended",
+                        "flag {key} {reason}, so the file cannot change its {}; apply again once that has ended",
                         fields.join(", ")
                     ));
 
                     continue;
                 }
-
-                self.turned_on.extend(
-                    ((present.disabled || present.archived) && !flag.disabled).then(|| key.clone()),
-                );
             }
 
             // An import would keep the fields that an edit removes, and accept targeting that cannot be evaluated.
@@ -471,7 +445,7 @@ impl<'a> Plan<'a> {
         for (key, wanted) in &file.guardrails {
             let mut guard = wanted.clone();
 
-            // The server would take a metric that this change creates for telemetry.
+            // A guardrail is compared with the stored one without the file's metrics, which would pass for telemetry.
             for rule in guard
                 .rules
                 .iter_mut()
@@ -481,7 +455,9 @@ impl<'a> Plan<'a> {
             }
 
             let present = live.guardrails.get(key);
-            let etag = self.etag(present.map(|live_guard| &live_guard.etag));
+            let etag = present
+                .map(|live_guard| live_guard.etag.clone())
+                .unwrap_or_default();
             let write = |guard: &v1::Guard| {
                 Operation::SetGuard(v1::SetGuardRequest {
                     guard: Some(guard.clone()),
@@ -495,17 +471,6 @@ impl<'a> Plan<'a> {
                 None => true,
             };
 
-            // The server would fill in the direction that the metric has before this change.
-            let is_turned = |rule: &v1::GuardRule| {
-                let directions = live.direction_of(rule).zip(file.direction_of(rule));
-                directions.is_some_and(|(before, after)| before != after)
-                    && self.operations.iter().any(|((section, metric), _)| {
-                        *section == "metrics" && *metric == rule.metric
-                    })
-            };
-            for rule in guard.rules.iter_mut().filter(|rule| is_turned(rule)) {
-                rule.higher_is_better = rule.higher_is_better.or(file.direction_of(rule));
-            }
             let operation = write(&guard);
 
             match live.flags.get(key).and_then(hold).filter(|_| differs) {
@@ -513,10 +478,10 @@ impl<'a> Plan<'a> {
                     self.notes.push(format!(
                         "flag {key} {reason}, so its guardrails stay as they are"
                     ));
-                    let is_edited = |drift: &Drift<'_>| {
-                        drift.is_edited("guardrails", key, &wanted.encode_to_vec())
-                    };
-                    if self.drift.as_ref().is_some_and(is_edited) {
+                    if self
+                        .drift
+                        .is_edited("guardrails", key, &wanted.encode_to_vec())
+                    {
                         self.held
                             .entry(key.clone())
                             .or_insert_with(|| format!("Change the guardrails of {key}"));
@@ -532,13 +497,6 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    /// With `drift: keep`, only what has left the file is removed.
-    fn removes(&mut self, section: &'static str, key: &str, flag: Option<&Flag>) -> bool {
-        self.drift
-            .as_mut()
-            .is_none_or(|drift| drift.removes(section, key, flag))
-    }
-
     fn add_removals(&mut self, file: &Definitions, live: &Definitions, prune: bool) {
         let flags = flags_in_order(&live.flags)
             .into_iter()
@@ -547,11 +505,7 @@ impl<'a> Plan<'a> {
 
         let mut others = Vec::new();
         for (key, flag) in flags {
-            if self
-                .drift
-                .as_mut()
-                .is_some_and(|drift| !drift.has_left(key))
-            {
+            if !self.drift.has_left(key) {
                 continue;
             }
 
@@ -566,7 +520,7 @@ impl<'a> Plan<'a> {
                         ..Default::default()
                     };
 
-                    if self.removes("flags", key, Some(flag)) {
+                    if self.drift.removes("flags", key, Some(flag)) {
                         self.push("flags", key, Operation::ArchiveFlag(request));
                     }
                 }
@@ -581,10 +535,7 @@ impl<'a> Plan<'a> {
             ));
         }
 
-        let unclaimed = self
-            .drift
-            .as_ref()
-            .map_or(&[][..], |drift| &drift.unclaimed);
+        let unclaimed = self.drift.unclaimed.as_slice();
         if prune && !unclaimed.is_empty() {
             self.notes.push(format!(
                 "files with a name archive only flags that they have applied before, so these stay: {}; 'featureops flag archive' archives one",
@@ -608,7 +559,7 @@ impl<'a> Plan<'a> {
                 .iter()
                 .filter_map(|key| live.flags.get(key))
                 .all(|flag| hold(flag).is_none())
-                && self.removes("segments", key, None)
+                && self.drift.removes("segments", key, None)
             {
                 self.push("segments", key, Operation::DeleteSegment(request));
             }

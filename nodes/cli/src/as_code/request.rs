@@ -34,7 +34,7 @@ fn check_environment(
     if exists || source.environments.contains(id) {
         return Ok(());
     }
-    if source.keeps_drift || args.file.is_dir() {
+    if source.says_keep || args.file.is_dir() {
         return Err(Failure::new(
             Exit::NotFound,
             format!("there is no environment {id}; check --environment"),
@@ -50,14 +50,9 @@ fn check_environment(
     Ok(())
 }
 
-/// Whether a file lies in a folder that reads as one set of flags with `drift: keep`.
-fn is_part_of_folder(file: &std::path::Path) -> bool {
-    let folder = file
-        .canonicalize()
-        .ok()
-        .filter(|path| path.is_file())
-        .and_then(|path| Some(path.parent()?.to_owned()));
-    folder.is_some_and(|folder| Source::open(&folder).is_ok_and(|source| source.keeps_drift))
+/// Whether the files stand for all that is applied under their name. Files that only add flags can share a name.
+const fn owns_name(source: &Source, args: &FileArgs) -> bool {
+    source.says_keep || args.prune
 }
 
 async fn make_plan<'a>(
@@ -67,39 +62,26 @@ async fn make_plan<'a>(
 ) -> Result<(Plan<'a>, v1::Caller), Failure> {
     let id = &session.settings.environment;
     let file = source.read(id)?;
-    if !source.keeps_drift && (args.keep || args.overwrite.is_some()) {
-        return Err(Failure::usage(
-            "--keep and --overwrite are for a file that says 'drift: keep'",
-        ));
-    }
-
     let caller = session.read(v1::GetCallerRequest {}).await?;
     check_environment(source, args, &caller, id)?;
 
     let mut live = super::fetch(session).await?;
-    let mut drift = None;
-    if source.keeps_drift {
-        let request = v1::GetAppliedFileRequest {
-            parent: session.parent(),
-            id: source.name.clone(),
-        };
+    let request = v1::GetAppliedFileRequest {
+        parent: session.parent(),
+        id: source.name.clone(),
+    };
+    let mut applied = session.read(request).await?;
+    let exported = copies::count_as_applied(session, source, &file, &live, &mut applied).await?;
 
-        let choice = Choice {
-            keep: args.keep,
-            overwrite: args.overwrite.as_deref(),
-        };
+    let choice = Choice {
+        keep: args.keep,
+        overwrite: args.overwrite.as_deref(),
+        replaces: !source.says_keep && args.overwrite.as_ref().is_some_and(Vec::is_empty),
+    };
+    let mut drift = Drift::new(source, id, choice, applied, exported);
+    drift.note_deletions(&file, &live);
 
-        let mut applied = session.read(request).await?;
-        copies::count_as_applied(session, source, &file, &live, &mut applied).await?;
-        drift
-            .insert(Drift::new(source, id, choice, applied))
-            .note_deletions(&file, &live);
-    }
-
-    if drift
-        .as_ref()
-        .is_some_and(|drift| drift.is_of_other_files(&file))
-    {
+    if owns_name(source, args) && drift.is_of_other_files(&file) {
         let message = format!(
             "other flags were applied to {id} under the name '{}'",
             source.name
@@ -134,21 +116,7 @@ async fn make_plan<'a>(
         plan.notes.push(note);
     }
 
-    if let Some(drift) = &mut plan.drift {
-        drift.note_waiting_edits(&plan.held);
-    }
-
-    if let Some(key) = plan
-        .turned_on
-        .first()
-        .filter(|_| !source.keeps_drift && is_part_of_folder(&args.file))
-    {
-        let message = format!(
-            "this would turn {key} back on, because only another file of its folder says 'drift: keep'"
-        );
-        return Err(Failure::new(Exit::Conflict, message)
-            .note("apply the whole folder, or move this file out of it"));
-    }
+    plan.drift.note_waiting_edits(&plan.held);
 
     if let Some((segment, flag)) = plan.missing_list(&segments, &live) {
         let message = format!(
@@ -179,6 +147,16 @@ async fn waiting(session: &Session, name: &str) -> Result<Vec<ChangeRequest>, Fa
         found.push(change::get(session, key_of(&listed_change.name)).await?);
     }
     Ok(found)
+}
+
+/// Whether a waiting request records flags, and none that these files have.
+fn is_of_other_flags(waiting: &ChangeRequest, source: &Source) -> bool {
+    let paths = waiting.file.iter().flat_map(|file| file.entries.keys());
+    let mut keys = paths
+        .filter_map(|path| path.strip_prefix("flags."))
+        .peekable();
+
+    keys.peek().is_some() && keys.all(|key| source.entry("flags", key).is_none())
 }
 
 /// Whether a waiting request can still be approved, and does what the new one would.
@@ -271,16 +249,9 @@ pub async fn submit(
 ) -> Result<Outcome, Failure> {
     let source = Source::open(&args.file)?;
     let (mut plan, caller) = make_plan(session, &source, args).await?;
-    let (file, kept, conflicts) = match plan.drift.take() {
-        Some(drift) => (Some(drift.record), drift.kept, drift.conflicts),
-        None => (None, Vec::new(), Vec::new()),
-    };
-
-    for key in plan.turned_on.iter().filter(|_| file.is_none()) {
-        progress(&format!(
-            "warning: this turns {key} back on; a file with 'drift: keep' would leave it as it is"
-        ));
-    }
+    let file = std::mem::take(&mut plan.drift.record);
+    let kept = std::mem::take(&mut plan.drift.kept);
+    let conflicts = std::mem::take(&mut plan.drift.conflicts);
 
     let count = if conflicts.is_empty() {
         plan.operations.len()
@@ -288,9 +259,7 @@ pub async fn submit(
         0
     };
 
-    let has_record = file.as_ref().is_some_and(|file| !file.entries.is_empty())
-        && conflicts.is_empty()
-        && !write.dry_run;
+    let has_record = !file.entries.is_empty() && conflicts.is_empty() && !write.dry_run;
     let operations = plan
         .operations
         .iter()
@@ -299,16 +268,15 @@ pub async fn submit(
 
     let request = ChangeRequest {
         reason,
-        file,
+        file: Some(file),
         warnings: plan.notes.clone(),
         ..change_of(operations)
     };
 
-    let mut outdated = if source.keeps_drift {
-        waiting(session, &source.name).await?
-    } else {
-        Vec::new()
-    };
+    let mut outdated = waiting(session, &source.name).await?;
+    if !owns_name(&source, args) {
+        outdated.retain(|waiting_change| !is_of_other_flags(waiting_change, &source));
+    }
 
     let current = outdated
         .iter()

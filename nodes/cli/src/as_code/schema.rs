@@ -98,9 +98,9 @@ pub fn schema() -> Json {
 
     let properties = json!({
         "$schema": { "type": "string" },
-        "drift": { "const": "keep", "description": "`apply` writes only what the file has changed." },
+        "drift": { "const": "keep", "description": "Even `apply --overwrite` replaces only what conflicts with the file's edits." },
         "name": { "type": "string", "description": "Tells these files from others that are applied to the same environment." },
-        "exported": { "type": ["string", "array"], "description": "Written by `export`: each environment, and its last change." },
+        "exported": { "type": ["string", "array"], "description": "Written by `export`: each environment, its last change, and digests of what was exported." },
         ENVIRONMENTS: { "type": "array", "items": { "type": "string" }, "description": "The environments that the files are for." },
         "environment": reference("Environment"),
         "segments": by_key("Segment"),

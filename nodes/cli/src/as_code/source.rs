@@ -66,11 +66,15 @@ impl File {
         }
     }
 
+    /// The words of an environment's stamp: its time, and then its digests.
+    fn stamp(&self, environment: &str) -> Option<std::str::Split<'_, char>> {
+        let mut all = stamps(&self.root).into_iter();
+        let rest = all.find_map(|stamp| stamp.strip_prefix(environment)?.strip_prefix(" at "))?;
+        Some(rest.split(' '))
+    }
+
     fn export_time(&self, environment: &str) -> Option<Timestamp> {
-        stamps(&self.root).into_iter().find_map(|stamp| {
-            let (name, time) = stamp.split_once(" at ")?;
-            time.parse().ok().filter(|_| name == environment)
-        })
+        self.stamp(environment)?.next()?.parse().ok()
     }
 
     /// The file, line and entry.
@@ -136,8 +140,8 @@ pub struct Source {
     pub files: Vec<File>,
     /// The file of each entry, by section and key.
     places: BTreeMap<(&'static str, String), usize>,
-    /// `apply` leaves alone what the files have not changed.
-    pub keeps_drift: bool,
+    /// The files say `drift: keep`, so `--overwrite` without keys settles only their conflicts.
+    pub says_keep: bool,
     /// Tells these files from others that are applied to the same environment.
     pub name: String,
     /// Empty if the files do not say.
@@ -197,7 +201,7 @@ impl Source {
                 .is_some_and(|id| featureops_proto::check_id(id).is_ok())
         };
 
-        let keeps_drift = setting("drift", "must be keep, or be left out", &|setting_value| {
+        let says_keep = setting("drift", "must be keep, or be left out", &|setting_value| {
             setting_value == "keep"
         })? == "keep";
         let name = setting("name", "must be an id, such as payments", &is_id)?;
@@ -240,7 +244,7 @@ impl Source {
 
         let name = name.as_str().unwrap_or("flags").to_owned();
         Ok(Self {
-            keeps_drift,
+            says_keep,
             name,
             environments: environments.collect(),
             files,
@@ -296,14 +300,27 @@ impl Source {
         self.files.iter().any(|file| file.root.contains_key("name"))
     }
 
-    /// When `export --into` last copied an environment into a flag's file, in Unix milliseconds. Only it writes a list of times.
+    /// When `export` last copied an environment into a flag's file, in Unix milliseconds.
     pub fn copy_time_ms(&self, key: &str, environment: &str) -> Option<u64> {
-        let file = self.file_of("flags", key)?;
-        let time = file.export_time(environment)?;
-        file.root
-            .get("exported")?
-            .is_array()
-            .then(|| featureops_proto::unix_ms(&time).unsigned_abs())
+        let time = self.file_of("flags", key)?.export_time(environment)?;
+        Some(featureops_proto::unix_ms(&time).unsigned_abs())
+    }
+
+    /// The digests that `export` last noted in an entry's file. Earlier versions noted none.
+    pub fn export_digests(
+        &self,
+        section: &'static str,
+        key: &str,
+        environment: &str,
+    ) -> Option<&str> {
+        // The environment's settings are a whole section.
+        let with_section = || {
+            self.files
+                .iter()
+                .find(|file| file.root.contains_key(section))
+        };
+        let file = self.file_of(section, key).or_else(with_section)?;
+        file.stamp(environment)?.nth(1)
     }
 
     /// The entries of a section with their differences for this environment. `read` may name the field of its error.
@@ -439,7 +456,7 @@ impl Source {
                 let message = format!(
                     "a file cannot set '{field}'; remove it, and use 'featureops {command}'"
                 );
-                if self.keeps_drift {
+                if self.says_keep {
                     return Err((field.to_owned(), message));
                 }
                 session::progress(&format!("warning: {}: {message}", self.place("flags", key)));
@@ -482,7 +499,7 @@ impl Source {
     }
 }
 
-/// What a file's `exported` says: `ENVIRONMENT at TIME`, or a list of those.
+/// What a file's `exported` says: `ENVIRONMENT at TIME DIGESTS`, or a list of those.
 pub fn stamps(root: &Map<String, Json>) -> Vec<&str> {
     match root.get("exported") {
         Some(Json::Array(all)) => all.iter().filter_map(Json::as_str).collect(),

@@ -172,7 +172,7 @@ pub fn describe(page: &mut Page, returning: &Returning, backup_time: Option<&Tim
     let unheld = automatic.filter(|thing| !thing.is_held).count() as u64;
     if unheld > 0 {
         let remedy = if returning.holds.is_empty() {
-            "to review them first, restore with --hold"
+            "to review them first, restore without --hold=false"
         } else {
             "a freeze does not hold the end of a timed change"
         };

@@ -3,14 +3,12 @@
 use clap::Args;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
+use featureops_terminal::render::parse_share;
 use featureops_terminal::session::Session;
-use featureops_terminal::{calls, session};
-use featureops_text::format;
 
 use super::{Target, name};
 use crate::autonomy::Level;
 use crate::constraints::{Constraints, parse_value};
-use crate::layer::parse_share;
 use crate::telemetry::parse_seconds;
 
 #[derive(Debug, Args)]
@@ -35,7 +33,7 @@ pub struct CreateArgs {
     /// Refuse a campaign that has nothing to test. Otherwise it starts with a warning, and pauses.
     #[arg(long)]
     require_variants: bool,
-    /// Show generated text to users without approval.
+    /// Give users generated texts, prices and other values without approval.
     #[arg(long)]
     no_approval: bool,
     /// With autopilot, it runs by itself. With bounded, a person approves every round and every winner.
@@ -81,60 +79,6 @@ pub fn idea(text: &str) -> v1::CampaignVariant {
     }
 }
 
-/// Generated prices need no approval, so a person sees those that only the default bounds allow.
-async fn confirm_prices(
-    session: &Session,
-    campaign: &v1::Campaign,
-    is_dry_run: bool,
-) -> Result<(), Failure> {
-    let has_bounds = campaign
-        .brief
-        .as_ref()
-        .is_some_and(|brief| brief.min_price.and(brief.max_price).is_some());
-
-    if has_bounds || campaign.no_generation || campaign.autonomy() < v1::AutonomyLevel::A5Autopilot
-    {
-        return Ok(());
-    }
-
-    // Creating the campaign reports whatever fails here.
-    if !calls::flag(session, &campaign.flag)
-        .await
-        .is_ok_and(|flag| flag.r#type() == v1::ValueType::Number)
-    {
-        return Ok(());
-    }
-
-    let rehearsal = v1::CreateCampaignRequest {
-        campaign: Some(campaign.clone()),
-        validate_only: true,
-        ..Default::default()
-    };
-
-    let candidates = session.read(rehearsal).await.unwrap_or_default().candidates;
-    let prices: Vec<String> = candidates
-        .iter()
-        .flat_map(|candidate| &candidate.value)
-        .map(format::value_text)
-        .collect();
-
-    let first = if prices.is_empty() {
-        String::new()
-    } else {
-        format!(", starting with {}", prices.join(", "))
-    };
-
-    session::progress(&format!(
-        "warning: prices within 20% of today's go live without approval{first}; set --min-price and --max-price, or approve each round with --autonomy A4"
-    ));
-    if is_dry_run || crate::ask::agrees_or_is_absent("Start the campaign?") {
-        return Ok(());
-    }
-    Err(Failure::refused(
-        "the campaign was not confirmed; nothing was changed",
-    ))
-}
-
 pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, Failure> {
     let Target { key, write } = &args.target;
     if args.new_arm_cap == 0 {
@@ -165,7 +109,6 @@ pub async fn run(session: &Session, args: &CreateArgs) -> Result<v1::Campaign, F
         ..Default::default()
     };
 
-    confirm_prices(session, &campaign, write.dry_run).await?;
     let request = v1::CreateCampaignRequest {
         campaign: Some(campaign),
         require_variants: args.require_variants,

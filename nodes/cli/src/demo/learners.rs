@@ -100,7 +100,7 @@ pub async fn play_day(tour: &mut Tour, days_ago: i64) -> Result<(), Failure> {
             ))
             .await?;
         } else if days_ago == CLEAN_UP {
-            tour.run(&format!("flag archive {key}")).await?;
+            tour.run(&format!("flag archive {key} --yes")).await?;
         }
     }
 

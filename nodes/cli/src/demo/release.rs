@@ -93,7 +93,9 @@ pub async fn present(tour: &mut Tour, orders: &Service) -> Result<(), Failure> {
 /// Creates staging, where the new features are on, and asks for approval to widen one in production.
 pub async fn request_next(tour: &mut Tour) -> Result<(), Failure> {
     tour.run("environment set staging").await?;
-    tour.run("environment promote --from production --to staging")
+
+    // Staging needs neither the rollouts nor the kill switches of production.
+    tour.run("environment promote --from production --to staging --yes")
         .await?;
     for flag in [FLAG, "new-checkout", "wallet-pay"] {
         tour.run(&format!("flag on {flag} --environment staging"))

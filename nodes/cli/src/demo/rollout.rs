@@ -100,11 +100,11 @@ async fn deploy_fault(tour: &mut Tour, payments: &mut Service) -> Result<Option<
             .read_until(
                 flag_request(FLAG),
                 Duration::from_secs(EXPORT_SECONDS),
-                |flag| flag.trip.is_some(),
+                |flag| flag.rollout_undone,
             )
             .await?;
 
-        if flag.trip.is_some() {
+        if flag.rollout_undone {
             return Ok(Some(second));
         }
 

@@ -54,7 +54,7 @@ async fn leak(
     minutes: &mut Minutes,
     search: &mut Service,
 ) -> Result<Option<(i64, v1::Flag)>, Failure> {
-    let is_cut = |flag: &v1::Flag| flag.trip.is_some() || flag.rollout_basis_points() < SHARE;
+    let is_cut = |flag: &v1::Flag| flag.rollout_basis_points() < SHARE;
     for minute in 1..=LAST_MINUTE {
         search.slowdown = SLOWDOWN_PER_MINUTE * minute as f64;
         minutes.pass(tour, search, 1).await?;

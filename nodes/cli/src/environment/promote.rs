@@ -1,8 +1,6 @@
 //! `environment promote`: flags of one environment, as another one is to have them.
 
 use clap::Args;
-use featureops_core::targeting::intent::uncopied_end;
-use featureops_proto::internal::flag::{FIELDS, Kind};
 use featureops_proto::v1;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_terminal::failure::Failure;
@@ -11,17 +9,14 @@ use featureops_terminal::session;
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, plural};
-use featureops_text::internal::everywhere::{
-    uncopied_kill_switch, uncopied_prerequisite, uncopied_rollout, uncopied_shared_rule,
-};
-use featureops_text::internal::pages;
+use featureops_text::internal::everywhere::{uncopied_prerequisite, uncopied_shared_rule};
 
 use super::name;
 use crate::as_code;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Copies variants, rules, targeting, prerequisites and descriptive fields. Trips, experiments and autonomy levels
+    after_help = "Copies variants, rules, targeting and prerequisites, and the labels of a new flag. Trips, experiments and autonomy levels
 are not copied, and user overrides only with --with-overrides. The change is atomic. A dry run shows what each audience gets before and after.
 
 Examples:
@@ -45,9 +40,9 @@ pub struct PromoteArgs {
     /// Also replace the segments that have other users in the target. Missing ones are always copied.
     #[arg(long)]
     replace_segments: bool,
-    /// Keep the description, owner, tags, purpose and visibility to browsers that a flag has in the target.
-    #[arg(long)]
-    keep_labels: bool,
+    /// Keep the description, owner, tags, purpose and visibility to browsers that a flag has in the target [default: true].
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
+    keep_labels: Option<bool>,
     /// Also copy user overrides. A user who has one only in the target keeps it.
     #[arg(long)]
     with_overrides: bool,
@@ -63,18 +58,18 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
         flags: args.flag,
         prune: args.prune,
         replace_segments: args.replace_segments,
-        keep_labels: args.keep_labels,
+        keep_labels: (args.keep_labels == Some(false)).then_some(false),
         with_overrides: args.with_overrides,
         ..Default::default()
     };
 
     let to = request.to.clone();
     let done = writer.change(request.clone()).await?;
-    note_replaced_labels(&done, key_of(&to));
 
-    let mut warnings = left_behind(session, key_of(&request.from), &done).await?;
     let shared_rules = done.differing_shared_rules.iter();
-    warnings.extend(shared_rules.map(|name| uncopied_shared_rule(name, key_of(&to))));
+    let mut warnings: Vec<String> = shared_rules
+        .map(|name| uncopied_shared_rule(name, key_of(&to)))
+        .collect();
     let prerequisites = done.differing_prerequisites.iter();
     warnings.extend(prerequisites.map(|key| uncopied_prerequisite(key, key_of(&to))));
     for warning in &warnings {
@@ -103,45 +98,6 @@ pub(super) async fn promote(session: &Session, args: PromoteArgs) -> Result<(), 
     })
 }
 
-/// Warns of the kill switches, rollouts and ends of timed changes that the copied flags have only in `from`.
-async fn left_behind(
-    session: &Session,
-    from: &str,
-    done: &v1::PromoteFlagsResponse,
-) -> Result<Vec<String>, Failure> {
-    // A change request has no differences yet, and its review gives these warnings.
-    if done.differences.is_empty() {
-        return Ok(Vec::new());
-    }
-    let is_copied = |key: &str| {
-        done.differences
-            .iter()
-            .any(|difference| difference.flag == key)
-    };
-
-    let mut source = session.clone();
-    from.clone_into(&mut source.settings.environment);
-    let flags = crate::flag::fetch_all(&source, false).await?.flags;
-    let filters = v1::ListSchedulesRequest {
-        parent: source.parent(),
-        ..Default::default()
-    };
-    let pending = pages::all(filters, |page| session.read(page)).await?;
-
-    let of_flags = flags
-        .iter()
-        .filter(|flag| is_copied(key_of(&flag.name)))
-        .filter_map(|flag| {
-            uncopied_kill_switch(flag, from).or_else(|| uncopied_rollout(flag, from))
-        });
-    let ends = pending
-        .schedules
-        .iter()
-        .filter(|schedule| is_copied(&schedule.flag))
-        .filter_map(|schedule| uncopied_end(schedule, from));
-    Ok(of_flags.chain(ends).collect())
-}
-
 /// Who would get what, as a change request of the same promotion says.
 async fn review(session: &Session, request: v1::PromoteFlagsRequest) -> Option<v1::ChangeReview> {
     let mut target = session.clone();
@@ -163,28 +119,6 @@ async fn review(session: &Session, request: v1::PromoteFlagsRequest) -> Option<v
             ));
             None
         }
-    }
-}
-
-/// Labels belong to one environment, so replacing them is easy to overlook.
-fn note_replaced_labels(done: &v1::PromoteFlagsResponse, to: &str) {
-    let replaced = |difference: &v1::FlagDifference| {
-        let labels: Vec<String> = FIELDS
-            .iter()
-            .filter(|(path, kind)| {
-                *kind == Kind::Label && difference.fields.iter().any(|field| field == path)
-            })
-            .map(|(path, _)| path.replace('_', " "))
-            .collect();
-        (!(difference.created || labels.is_empty()))
-            .then(|| format!("the {} of {}", labels.join(", "), difference.flag))
-    };
-    let all: Vec<String> = done.differences.iter().filter_map(replaced).collect();
-    if !all.is_empty() {
-        session::progress(&format!(
-            "note: in {to}, this also replaces {}; --keep-labels keeps them",
-            featureops_text::three_way::listed(&all, "; ")
-        ));
     }
 }
 

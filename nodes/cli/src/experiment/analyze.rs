@@ -10,7 +10,7 @@ use featureops_proto::v1::analyze_experiment_request::Method as Asked;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, print, progress};
-use featureops_text::format::{key_of, parse_fraction, word_of};
+use featureops_text::format::{key_of, parse_lift, word_of};
 use featureops_text::internal::hints;
 use featureops_text::internal::outcome::{deciding_phase_text, earlier_comparison};
 use featureops_text::results::{ADJUSTED_MEANS, fallback, narrative};
@@ -62,7 +62,7 @@ pub struct AnalyzeArgs {
     #[arg(long, default_value_t = ALPHA)]
     alpha: f64,
     /// Minimum detectable effect, as a relative lift: 0.05 or 5%.
-    #[arg(long, value_name = "LIFT", default_value_t = MINIMUM_EFFECT, value_parser = parse_fraction)]
+    #[arg(long, value_name = "LIFT", default_value_t = MINIMUM_EFFECT, value_parser = parse_lift)]
     mde: f64,
     /// Planned sample size of control and one other variant together [default: from the experiment].
     #[arg(long, value_name = "USERS")]

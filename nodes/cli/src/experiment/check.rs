@@ -9,7 +9,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::{Session, progress};
 use featureops_text::check::{is_ship_point, ship_point};
-use featureops_text::format::{count_text, key_of, parse_fraction};
+use featureops_text::format::{count_text, key_of, parse_lift};
 use featureops_text::internal::hints;
 
 #[derive(Debug, Args)]
@@ -21,7 +21,7 @@ The findings are advisory and do not prevent a start.")]
 pub struct CheckArgs {
     key: String,
     /// Minimum detectable effect, as a relative lift: 0.05 or 5%.
-    #[arg(long, value_name = "LIFT", default_value_t = 0.02, value_parser = parse_fraction)]
+    #[arg(long, value_name = "LIFT", default_value_t = 0.02, value_parser = parse_lift)]
     mde: f64,
 }
 

@@ -48,8 +48,8 @@ pub struct DefinitionArgs {
     /// for human approval.
     #[arg(long, value_name = "STEP")]
     step: Vec<String>,
-    /// Minimum traffic to control, e.g. 10% or 1000 basis points [default: 5% for the bandit].
-    #[arg(long, value_name = "SHARE", value_parser = crate::layer::parse_basis_points)]
+    /// Minimum traffic to control, such as 10% [default: 5% for the bandit].
+    #[arg(long, value_name = "SHARE", value_parser = render::parse_share)]
     control_floor: Option<u32>,
     /// The earliest time at which the autopilot ships a winner, counted from the start of the phase. Under 7d, users also count for the result after this time instead of the metric's window, and at once with 0s [default: 7d].
     #[arg(long, value_name = "SPAN", value_parser = parse_span)]
@@ -57,8 +57,8 @@ pub struct DefinitionArgs {
     /// Let the bandit move returning users too: more reward, weaker evidence.
     #[arg(long)]
     no_sticky: bool,
-    /// Maximum total traffic to variants not marked --established, in percent or basis points [default: 20%].
-    #[arg(long, value_name = "SHARE", value_parser = crate::layer::parse_basis_points)]
+    /// Maximum total traffic to variants not marked --established [default: 20%].
+    #[arg(long, value_name = "SHARE", value_parser = render::parse_share)]
     new_arm_cap: Option<u32>,
     #[arg(long)]
     hypothesis: Option<String>,
@@ -245,7 +245,7 @@ fn covariate(text: &str) -> Result<v1::Covariate, Failure> {
     })
 }
 
-/// `latency:limit=500,minimum=1000`.
+/// `latency:limit=5%,minimum=1000`.
 pub fn guardrail(text: &str) -> Result<v1::Guardrail, Failure> {
     let (metric, options) = text.split_once(':').unwrap_or((text, ""));
     let mut guardrail = v1::Guardrail {
@@ -297,5 +297,6 @@ mod tests {
         );
         assert_eq!(guardrail("latency").unwrap().metric, "latency");
         assert!(guardrail("latency:max=3").is_err());
+        assert!(guardrail("latency:limit=5").is_err());
     }
 }

@@ -6,17 +6,17 @@ use featureops_proto::v1::bandit_settings::Algorithm;
 use featureops_proto::v1::{self};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
+use featureops_terminal::render::parse_share;
 use featureops_text::format::{count_text, number_text, word_of};
 use featureops_tools::bandit;
 use featureops_tools::bandit::policy::Policy;
 
 use super::definition::{given, set};
-use crate::layer::parse_share;
 
 #[derive(Debug, Args)]
 #[group(multiple = true, conflicts_with = "file")]
 pub struct BanditArgs {
-    /// New users who are assigned at random, as 10% or 1000: epsilon, or the holdback of linucb and tree [default: 10%
+    /// New users who are assigned at random, such as 10%: epsilon, or the holdback of linucb and tree [default: 10%
     /// for those].
     #[arg(long, value_name = "SHARE", value_parser = parse_share)]
     exploration: Option<u32>,

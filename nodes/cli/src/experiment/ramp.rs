@@ -3,7 +3,8 @@
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
-use featureops_text::format::{basis_points_of_percent, count_text, share_text};
+use featureops_terminal::render::parse_share;
+use featureops_text::format::{count_text, share_text};
 use featureops_text::span::{moment_text, parse_span, span_text};
 
 /// `SHARE:HOLD[:UNITS][:approve]`.
@@ -18,18 +19,15 @@ pub fn step(text: &str) -> Result<v1::RampStep, Failure> {
     let (Some(share), Some(hold)) = (parts.next(), parts.next()) else {
         return Err(wrong());
     };
-    let basis_points = match share.strip_suffix('%') {
-        Some(percent) => percent.parse().ok().map(basis_points_of_percent),
-        None => share.parse::<u32>().ok().map(f64::from),
-    };
+    let unreadable = |error: String| Failure::usage(format!("--step '{text}': {error}"));
+    let basis_points = parse_share(share).map_err(unreadable)?;
+    if basis_points == 0 {
+        return Err(wrong());
+    }
 
-    let basis_points =
-        basis_points.filter(|points| points.fract() == 0.0 && (1.0..=10_000.0).contains(points));
-    let hold =
-        parse_span(hold).map_err(|error| Failure::usage(format!("--step '{text}': {error}")))?;
+    let hold = parse_span(hold).map_err(unreadable)?;
     let mut step = v1::RampStep {
-        // In range: checked just above.
-        basis_points: basis_points.ok_or_else(wrong)? as u32,
+        basis_points,
         hold_seconds: i64::try_from(hold.as_secs()).unwrap_or(i64::MAX),
         ..v1::RampStep::default()
     };
@@ -129,6 +127,7 @@ mod tests {
             "5%:x",
             "x:1h",
             "0%:1h",
+            "5:1h",
             "101%:1h",
             "0.001%:1h",
             "5%:1h:no",

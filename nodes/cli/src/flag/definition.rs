@@ -6,9 +6,9 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use featureops_proto::Collection::Flags;
-use featureops_proto::internal::flag::has_whole_floats;
+use featureops_proto::internal::flag::{FIELDS, has_whole_floats, variant_meaning_off};
 use featureops_proto::v1;
-use featureops_terminal::failure::{Exit, Failure};
+use featureops_terminal::failure::{Exit, Failure, present};
 use featureops_terminal::render::split_pair;
 use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_terminal::{calls, render};
@@ -68,7 +68,7 @@ impl Purpose {
   featureops flag set checkout --update --all-environments --owner payments --add-tag web
   featureops flag get checkout -o yaml > flag.yaml && featureops flag set checkout --file flag.yaml
 
-Rules: conditions joined by 'and', an arrow, and a variant, a split in percent (or basis points), or a ramp:
+Rules: conditions joined by 'and', an arrow, and a variant, a split in percent, or a ramp:
   --rule 'country = \"DE\" -> ramp on from 1% at \"2026-12-01T08:00:00Z\" to 100% at \"2026-12-08T08:00:00Z\" else off'
 A ramp increases continuously, and a user keeps the variant once it has it.
 Use 'sticky' instead of 'split' to preserve assignments: 'beta: always -> sticky new=10%,old=90%'. Changing the weights
@@ -80,12 +80,12 @@ and in-segment(NAME,...), not in-segment(NAME,...).
 pub struct SetArgs {
     key: String,
     /// The whole definition as JSON or YAML, as `flag get -o yaml` prints it; `-` reads standard input.
-    /// Targeting can be inline JSON or a JSON string.
+    /// Targeting can be inline JSON or a JSON string. Without an etag, a file that would reset fields which it lacks needs --yes.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "rule", "owner", "tag", "display_name", "description", "disabled", "off", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "client", "update"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     fields: Fields,
-    /// Change only the given fields instead of replacing the whole definition. The --put-*, --add-tag and --remove-tag options need it.
+    /// Change only the given fields. Without it, a definition that would reset other fields needs --yes. The --put-*, --add-tag and --remove-tag options need it.
     #[arg(long)]
     update: bool,
     #[command(flatten)]
@@ -111,7 +111,7 @@ pub struct Fields {
     /// Served when no rule matches; without one the caller's fallback value is used.
     #[arg(long, value_name = "VARIANT")]
     default: Option<String>,
-    /// The safe variant, which all users get while the kill switch is on.
+    /// The safe variant, which all users get while the kill switch is on. A whole definition without it gets the variant that means off.
     #[arg(long, value_name = "VARIANT")]
     safe: Option<String>,
     /// A targeting rule. Replaces the existing rules, except a running experiment's audience. Repeatable; the first match wins.
@@ -187,7 +187,6 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
             key: &args.key,
             edit: Edit::Labels(Box::new(labels(&args)?)),
             args: &args.scope,
-            yes: false,
             write: &args.write,
         };
         return Box::pin(run.run(session)).await;
@@ -201,14 +200,14 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let mut read_etag = String::new();
     let (flag, mask) = match &args.file {
         Some(path) => {
-            let mut flag = read_flag(path)?;
+            let (mut flag, named_fields) = read_named(path)?;
             crate::check_defines(&flag.name, &name)?;
             flag.name = name;
 
             // What `flag get` printed carries the etag of what was read: between reading and writing nobody else's
             // change is lost. A file kept as the truth has none.
             read_etag = std::mem::take(&mut flag.etag);
-            (flag, Vec::new())
+            (flag, named_fields)
         }
         None => definition(&args, name)?,
     };
@@ -216,9 +215,10 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let guarded = args.file.is_some() && args.etag.is_none() && !read_etag.is_empty();
     let etag = args.etag.clone().unwrap_or(read_etag);
     let writer = session.writer(&args.write)?;
-    let before = match calls::flag(session, &args.key).await {
-        Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
-        fetched => fetched.ok(),
+    let before = match present(calls::flag(session, &args.key).await) {
+        // The write then gets the same refusal, which the audit log records.
+        Err(failure) if failure.exit == Exit::NotPermitted => None,
+        fetched => fetched?,
     };
 
     let mut flag = flag;
@@ -245,13 +245,21 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     }
     let named_flag = flag.clone();
 
+    // Whoever edits a copy of the flag has seen every field that it lacks.
+    let is_edited_copy = args.file.is_some() && !etag.is_empty();
+    if !args.update && !is_edited_copy {
+        let live = before.as_ref().filter(|before| !before.archived);
+        add_safe_variant(&mut flag, live, &mask);
+        let reset = live.map(|live| items::reset_fields(live, &flag, &mask));
+        confirm_resets(session, &args.write, &reset.unwrap_or_default())?;
+    }
+
     if args.update
         && let Some(before) = &before
     {
         gate_by_prerequisites(before, &mut flag, &mut mask);
     }
 
-    let revives = args.update && before.as_ref().is_some_and(|stored| stored.archived);
     let replaces_variants = args.update && !args.fields.variant.is_empty();
     let is_dropped = |name: &String| !flag.variants.contains_key(name);
     let drops_variant = replaces_variants
@@ -275,19 +283,38 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         _ => failure,
     })?;
 
-    if revives {
-        progress(
-            "warning: the flag was archived, and this edit brings it back with all its rules and overrides",
-        );
-    }
     if let Some(before) = replaced {
         items::note_replaced_lists(before, &named_flag, &replaced_lists);
-        if !args.update {
-            items::warn_of_reset_fields(before, &named_flag, &replaced_lists);
-        }
     }
 
     show_written(session, &flag, verb(args.write.dry_run, "set", "would set"))
+}
+
+/// Gives a whole definition that names no safe variant the one that means off. A live flag without one stays so.
+fn add_safe_variant(flag: &mut v1::Flag, live: Option<&v1::Flag>, named: &[String]) {
+    let is_named = named.iter().any(|path| path == "safe_variant");
+    if !is_named && live.is_none_or(|live| live.safe_variant.is_some()) {
+        flag.safe_variant = variant_meaning_off(flag).cloned();
+    }
+}
+
+/// Fails if a whole definition would reset fields that it does not name, unless that is confirmed.
+fn confirm_resets(session: &Session, write: &WriteArgs, reset: &[String]) -> Result<(), Failure> {
+    if reset.is_empty() {
+        return Ok(());
+    }
+
+    progress(&format!(
+        "warning: this replaces the whole flag, and so resets its {}",
+        reset.join("; its ")
+    ));
+    if write.dry_run {
+        return Ok(());
+    }
+    let confirmed = session.confirm("Replace the whole flag?");
+    confirmed.map_err(|failure| {
+        failure.note("to keep those fields, name them too, or give options with --update")
+    })
 }
 
 /// Adds what a flag's first prerequisites need in order to take effect, unless the options name the default.
@@ -516,10 +543,28 @@ pub fn metadata(given: &[String]) -> Result<prost_types::Struct, Failure> {
 }
 
 pub fn read_flag(path: &std::path::Path) -> Result<v1::Flag, Failure> {
+    read_named(path).map(|(flag, _)| flag)
+}
+
+/// The flag in a file, and the fields that the file names.
+fn read_named(path: &std::path::Path) -> Result<(v1::Flag, Vec<String>), Failure> {
     let fault = |message: String| Failure::usage(format!("{}: {message}", path.display()));
     let mut given = render::parse_object(&render::read_text(path)?).map_err(fault)?;
     easier(&mut given);
-    render::message_of(given).map_err(fault)
+
+    // A file may spell a field as `safe_variant` or as `safeVariant`.
+    let letters = |name: &str| name.replace('_', "").to_ascii_lowercase();
+    let keys = given
+        .as_object()
+        .into_iter()
+        .flat_map(serde_json::Map::keys);
+    let keys: Vec<String> = keys.map(|key| letters(key)).collect();
+    let fields = FIELDS.iter().map(|(field, _)| (*field).to_owned());
+    let named_fields = fields
+        .filter(|field| keys.contains(&letters(field)))
+        .collect();
+
+    Ok((render::message_of(given).map_err(fault)?, named_fields))
 }
 
 /// What a person writes by hand and the message's own form knows otherwise: targeting as the JSON it is, and a purpose in

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use clap::Args;
 use featureops_evaluation::flagd::asked;
 use featureops_evaluation::{Snapshot, UnitKey, UnitList, compile, compile_segment, flagd};
-use featureops_flagfile::{ENVIRONMENT_NOTE, Target, is_flags_file, prepare};
+use featureops_flagfile::{Target, is_flags_file, prepare};
 use featureops_proto::internal::names;
 use featureops_proto::{Collection, Name, v1};
 use featureops_terminal::failure::Failure;
@@ -74,21 +74,20 @@ impl DefinitionsArgs {
         }
     }
 
-    /// Refuses a flag whose answers rest on a list that the definitions lack. With `--segments` it only warns, because
-    /// `segment list` prints no list's users.
+    /// Refuses a flag whose answers rest on a list that the definitions lack.
     pub fn check_lists(&self, definitions: &Definitions, key: &str) -> Result<(), Failure> {
-        for id in definitions.missing_lists(key) {
-            let problem =
-                format!("flag {key} uses the list of the segment {id}, which is not in the file");
-            if self.segments.is_none() {
-                return Err(Failure::usage(problem)
-                    .note("name the file of its users with 'list: FILE' in place of 'hasList'"));
-            }
-            progress(&format!(
-                "warning: {problem}, so the cases take it for empty; list its users in the file of --segments with 'units: [user-1]'"
-            ));
-        }
-        Ok(())
+        let Some(id) = definitions.missing_lists(key).pop_first() else {
+            return Ok(());
+        };
+        let fix = if self.segments.is_some() {
+            "list the users that the cases need in the file of --segments, as in 'units: [user-1]' or 'units: []'"
+        } else {
+            "name the file of its users with 'list: FILE' in place of 'hasList'"
+        };
+
+        let problem =
+            format!("flag {key} uses the list of the segment {id}, which is not in the file");
+        Err(Failure::usage(problem).note(fix))
     }
 
     fn of_file(&self, file: &File, path: &Path, environment: &str) -> Result<Definitions, Failure> {
@@ -218,8 +217,7 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
     };
 
     if is_document {
-        let notes = file.skipped.iter().chain(&file.notes);
-        for note in notes.filter(|note| note.path != ENVIRONMENT_NOTE) {
+        for note in file.skipped.iter().chain(&file.notes) {
             progress(&format!("warning: {}: {}", note.path, note.message));
         }
         let read = flagd::import(&file.request.document, id, &environment)

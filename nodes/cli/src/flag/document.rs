@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{ArgAction, Args};
 use featureops_api::flagd::sync::v1::FetchAllFlagsRequest;
 use featureops_api::flagd::sync::v1::flag_sync_service_client::FlagSyncServiceClient;
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
-use featureops_flagfile::{ENVIRONMENT_NOTE, Import, StoredSegments, Target, prepare};
+use featureops_flagfile::{Import, StoredSegments, Target, prepare};
 use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::import_flags_request::Conflicts;
@@ -16,7 +16,7 @@ use featureops_terminal::page::Tone;
 use featureops_terminal::render;
 use featureops_terminal::session::{Session, WriteArgs, print, progress, verb};
 use featureops_terminal::settings::Output;
-use featureops_text::format::{key_of, plural};
+use featureops_text::format::{key_of, plural, shell_word};
 use featureops_text::internal::splits::splitting_flags_text;
 use prost::Message as _;
 use tonic::metadata::MetadataValue;
@@ -30,8 +30,9 @@ const NAMES_SHOWN: usize = 20;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Another vendor's export becomes rules and segments with that vendor's buckets. A flag that cannot be converted is
-skipped and reported. A repeated import keeps what was changed here, and stops if the file changed the same targeting.
+    after_help = "Another vendor's export becomes rules and segments with that vendor's buckets. A flag that cannot be converted stops
+the import. So does a flag that was made here and serves something else. A repeated import keeps what was changed here, and
+stops if the file changed the same targeting.
 The import is atomic. Anything flagd would load is accepted: a flag that does not compile gets a warning
 and evaluates to PARSE_ERROR. After `flag set`, an imported flag is validated strictly.
 The size limit is 4 MiB; import a larger set in parts, without --prune."
@@ -48,11 +49,11 @@ pub struct ImportArgs {
     /// Put this before the names of a vendor's segments, so that two projects can each have their own.
     #[arg(long, value_name = "TEXT")]
     segment_prefix: Option<String>,
-    /// Give flags without a safe variant the first of these that they have; `default` also means their default variant.
+    /// Give flags without a safe variant the first of these that they have; `default` also means their default variant [default: the variant that means off].
     #[arg(long, value_name = "VARIANT,...", value_delimiter = ',')]
     safe: Vec<String>,
-    /// Import nothing if any flag cannot be converted.
-    #[arg(long)]
+    /// Import nothing if any flag cannot be converted, or would lose the vendor's buckets. --strict=false skips the former, and imports the rest.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value_t = true, action = ArgAction::Set, value_name = "BOOL")]
     strict: bool,
     /// Archive flags that are not in the file, unless they are tripped or used by an experiment. A named project prunes only its own.
     #[arg(long)]
@@ -60,7 +61,7 @@ pub struct ImportArgs {
     /// Convert JsonLogic targeting to native rules wherever they behave the same. A vendor's flag that was imported as JsonLogic gets the vendor's buckets, and users whom an earlier import wrote into conditions go on their segments' lists.
     #[arg(long)]
     convert: bool,
-    /// Where the file and this environment both changed a flag or segment, keep it as it is here.
+    /// Keep the flags and segments that were made here, or that the file and this environment both changed.
     #[arg(long, conflicts_with = "overwrite")]
     keep: bool,
     /// Take the file's flags and segments, whatever was changed here.
@@ -106,8 +107,10 @@ fn read(args: &ImportArgs, text: &str, target: &Target<'_>) -> Result<Import, Fa
         return Ok(file);
     } else if file.flag_count == 0 && file.request.archived.is_empty() {
         "has no flag that can be converted"
-    } else if !file.skipped.is_empty() && (args.prune || args.strict) {
-        "cannot be converted in full, which --prune and --strict require"
+    } else if !file.skipped.is_empty() && args.prune {
+        "cannot be converted in full, which --prune requires"
+    } else if !file.skipped.is_empty() && args.strict {
+        "cannot be converted in full (--strict=false imports the other flags)"
     } else {
         return Ok(file);
     };
@@ -120,6 +123,37 @@ fn read(args: &ImportArgs, text: &str, target: &Target<'_>) -> Result<Import, Fa
     Err(file.skipped.iter().fold(failure, |failure, note| {
         failure.note(format!("{}: {}", note.path, note.message))
     }))
+}
+
+/// Stops an export of another environment, such as `development`, whose flags may be on only for tests.
+fn check_environment(session: &Session, file: &Import) -> Result<(), Failure> {
+    let Some(exported) = &file.other_environment else {
+        return Ok(());
+    };
+    if session.is_confirmed() {
+        return Ok(());
+    }
+
+    let target = &session.settings.environment;
+    let message =
+        format!("the file is from '{exported}', but would go into {target}; nothing was changed");
+    Err(Failure::refused(message).note(format!(
+        "choose another environment with --environment, or confirm this one with --select {}",
+        shell_word(exported)
+    )))
+}
+
+/// Stops an import that would give a vendor's percentages to other users.
+fn check_buckets(args: &ImportArgs, file: &Import) -> Result<(), Failure> {
+    if file.redrawn.is_empty() || !args.strict {
+        return Ok(());
+    }
+
+    let message = format!(
+        "rules cannot express {}, and in JsonLogic the percentages would select other users; nothing was changed",
+        shortened(&file.redrawn)
+    );
+    Err(Failure::new(Exit::Invalid, message).note("to accept that, add --strict=false"))
 }
 
 fn warn_of_vendor_options(args: &ImportArgs, file: &Import) {
@@ -148,7 +182,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
     };
 
     // A fault in the file shows without a server.
-    read(&args, &text, &target)?;
+    check_environment(session, &read(&args, &text, &target)?)?;
     let live = super::fetch_all(session, false).await?.flags;
     let file = read(
         &args,
@@ -163,6 +197,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         },
     )?;
 
+    check_buckets(&args, &file)?;
     warn_of_vendor_options(&args, &file);
     let cannot_trip = file.without_safe;
     let id = args.write.request.id()?;
@@ -212,7 +247,7 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
         let names = shortened(&cannot_trip);
         let flags = if count == 1 { "flag" } else { "flags" };
         format!(
-            "{count} {flags} cannot trip without a safe variant ({names}); add --safe off,default"
+            "{count} {flags} cannot trip without a safe variant ({names}); name one with --safe, as in --safe default"
         )
     });
 
@@ -240,8 +275,9 @@ pub async fn import(session: &Session, args: ImportArgs) -> Result<(), Failure> 
 
     if file.source.is_empty() && is_version_2 && text.contains("fractional") {
         progress(
-            "note: flagd's libraries hash `fractional` in two ways, and this environment uses version 2, as the Node.js provider does. \
-             If your services use version 3, as Python's provider 0.6 does, their users move unless you run 'featureops environment set --fractional 3'",
+            "note: this environment hashes `fractional` with version 2. flagd uses version 3 from 0.18 on, and so do its providers for \
+             Node.js from 0.17, Java from 0.15, Go from 0.8 and Python from 0.6. If your services use one of those, their users move \
+             unless you run 'featureops environment set --fractional 3'",
         );
     }
 
@@ -322,16 +358,6 @@ fn describe_import(page: &mut Page, done: &v1::ImportFlagsResponse, skipped: usi
     grouped(&done.warnings, skipped, hinted)
         .into_iter()
         .for_each(|line| page.line(Tone::Warn, line));
-    if done
-        .warnings
-        .iter()
-        .any(|warning| warning.path == ENVIRONMENT_NOTE)
-    {
-        page.line(
-            Tone::Plain,
-            "Choose another with --environment, or confirm it with --select NAME.",
-        );
-    }
 }
 
 fn rename_segments(request: &mut v1::ImportFlagsRequest, prefix: &str) {
@@ -405,9 +431,13 @@ fn shortened(names: &[String]) -> String {
 }
 
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:
+#[command(
+    after_help = "The export needs --yes while a flag is tripped, or keeps users out by something that flagd's format cannot say, such as a block list.
+
+Examples:
   featureops flag export > flags.json
-  featureops flag export --for-tests > tests/flags.json")]
+  featureops flag export --for-tests > tests/flags.json"
+)]
 pub struct ExportArgs {
     /// Write the file from which the featureops providers serve an application's tests. It has every rule and list, as nodes serve them now.
     #[arg(long)]
@@ -472,10 +502,19 @@ pub async fn export(session: &Session, args: &ExportArgs) -> Result<(), Failure>
     for warning in &written.warnings {
         progress(&format!("warning: {}: {}", warning.path, warning.message));
     }
+    if !written.altered_flags.is_empty() {
+        let flags = shortened(&written.altered_flags);
+        let refusal = Failure::refused(format!(
+            "nothing was exported, because the file would serve {flags} otherwise than the nodes do"
+        ))
+        .note("'featureops export' loses nothing, and a relay serves every flag exactly; if you want this file, add --yes");
+        session.confirm("Export it anyway?").map_err(|_| refusal)?;
+    }
     if let Some(flags) = splitting_flags_text(&written.document) {
         progress(&format!(
             "note: a flagd client may give the percentages of {flags} to other users than the nodes do. \
-             flagd's Node.js provider does so for keys with characters beyond ASCII. \
+             It does so if it uses another version of `fractional` than this environment, and in Node.js before provider 0.17 for \
+             keys with characters beyond ASCII. \
              To test your code, use `featureops flag export --for-tests`"
         ));
     }

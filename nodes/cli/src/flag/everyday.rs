@@ -2,17 +2,18 @@
 
 use clap::Args;
 use featureops_proto::Collection::Flags;
+use featureops_proto::internal::flag::{has_whole_floats, start_off};
 use featureops_proto::internal::token::adds;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Share};
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{self, ChangeRequest, Condition, ValueType};
+use featureops_terminal::calls;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::render::parse_share;
 use featureops_terminal::session::{Session, WriteArgs, verb};
-use featureops_terminal::{calls, session};
 use featureops_text::format::key_of;
 use featureops_text::internal::review::status;
 use featureops_text::{format, words};
@@ -28,7 +29,7 @@ use crate::change;
 pub struct CreateArgs {
     /// The key that your code asks for.
     key: String,
-    /// A variant, as NAME or NAME=JSON. Repeatable. The first is served, and is the safe one [default: off and on].
+    /// A variant, as NAME or NAME=JSON. Repeatable. The one that means off, or else the first, is served and is the safe one [default: off and on].
     #[arg(long = "variant", value_name = "VARIANT")]
     variants: Vec<String>,
     /// What the console calls it, such as 'Wallet payments' [default: its key].
@@ -64,7 +65,7 @@ pub struct OnArgs {
     #[arg(long = "for", value_name = "CONDITIONS")]
     audience: Option<String>,
     /// Only for this share of those users, such as 10%. Raising the share keeps the users who have the variant [default: 100%].
-    #[arg(long, value_parser = share)]
+    #[arg(long, value_parser = parse_share)]
     share: Option<u32>,
     /// Choose the share by this attribute, so that all users of an account get the same variant [default: the targeting key].
     #[arg(long, value_name = "ATTRIBUTE", requires = "share")]
@@ -135,9 +136,7 @@ pub async fn off(session: &Session, args: OffArgs) -> Result<(), Failure> {
         conditions: conditions(args.audience.as_deref())?,
     };
 
-    // People turn a flag off in an emergency.
-    let session = session.without_questions();
-    edit(&session, &args.key, Edit::TurnOff(audience), &args.when).await
+    edit(session, &args.key, Edit::TurnOff(audience), &args.when).await
 }
 
 async fn edit(session: &Session, key: &str, edit: Edit, when: &WhenArgs) -> Result<(), Failure> {
@@ -223,11 +222,13 @@ fn new_flag(args: &CreateArgs) -> Result<v1::Flag, Failure> {
         ..Default::default()
     };
 
-    for text in if args.variants.is_empty() {
+    let given = if args.variants.is_empty() {
         boolean.as_slice()
     } else {
         &args.variants
-    } {
+    };
+    let mut first = None;
+    for text in given {
         let (name, value) = match text.split_once('=') {
             Some((name, value)) => (
                 name,
@@ -244,9 +245,8 @@ fn new_flag(args: &CreateArgs) -> Result<v1::Flag, Failure> {
             return Err(Failure::usage(format!("two variants are named {name}")));
         }
 
-        if flag.safe_variant.is_none() {
-            flag.default_variant = Some(name.to_owned());
-            flag.safe_variant = Some(name.to_owned());
+        if first.is_none() {
+            first = Some(name);
             flag.set_type(match value {
                 serde_json::Value::Bool(_) => ValueType::Boolean,
                 serde_json::Value::Number(_) => ValueType::Number,
@@ -256,12 +256,14 @@ fn new_flag(args: &CreateArgs) -> Result<v1::Flag, Failure> {
         }
     }
 
+    start_off(&mut flag, first.unwrap_or_default());
+
     let typed = args
         .variants
         .iter()
         .filter_map(|text| Some(text.split_once('=')?.1));
 
-    flag.float_variants = featureops_proto::internal::flag::has_whole_floats(typed, &flag);
+    flag.float_variants = has_whole_floats(typed, &flag);
     Ok(flag)
 }
 
@@ -293,18 +295,6 @@ async fn editable(session: &Session, is_local: bool) -> Result<Vec<String>, Fail
         .into_iter()
         .chain(others)
         .collect())
-}
-
-/// A number without a percent sign is in hundredths of a percent, which someone who types a small one may not expect.
-fn share(text: &str) -> Result<u32, String> {
-    let basis_points = parse_share(text)?;
-    if !text.ends_with('%') && (1..=100).contains(&basis_points) {
-        let meant = featureops_text::words::basis_points(basis_points);
-        session::progress(&format!(
-            "warning: --share {text} means {meant}; for {text} percent, write --share {text}%"
-        ));
-    }
-    Ok(basis_points)
 }
 
 pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {

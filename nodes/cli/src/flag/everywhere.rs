@@ -40,7 +40,7 @@ impl Calls {
             return Err(Failure::usage(message).note("run this command by itself"));
         }
         Ok(Self {
-            session: session.without_questions(),
+            session: session.clone(),
             request_id: write.id()?,
         })
     }
@@ -85,14 +85,16 @@ pub struct Run<'a> {
     pub key: &'a str,
     pub edit: Edit,
     pub args: &'a EverywhereArgs,
-    /// Archives the flag also where it is in use.
-    pub yes: bool,
     pub write: &'a WriteArgs,
 }
 
 impl Run<'_> {
     pub async fn run(self, session: &Session) -> Result<(), Failure> {
-        let calls = Calls::new(session, self.write)?;
+        // An archive goes on only where `consented` has let it.
+        let calls = match self.edit {
+            Edit::Archive => Calls::new(&session.confirmed(), self.write)?,
+            _ => Calls::new(session, self.write)?,
+        };
         let keys = [key_of(&session.name(Collection::Flags, self.key)?).to_owned()];
         let caller = session.read(v1::GetCallerRequest {}).await?;
         let submission = Submission {
@@ -105,7 +107,7 @@ impl Run<'_> {
         let mut plans = Vec::new();
         for environment in everywhere::environments(&caller, &session.settings.environment) {
             let plan = Box::pin(everywhere::plan(&calls, &environment, &keys, &self.edit)).await;
-            let plan = plan.and_then(|ready| self.consented(&environment, ready));
+            let plan = plan.and_then(|ready| self.consented(session, &environment, ready));
             plans.push((environment, plan));
         }
 
@@ -128,11 +130,16 @@ impl Run<'_> {
     }
 
     /// Warns, and refuses an archive that would affect users unless the caller has agreed to it.
-    fn consented(&self, environment: &str, ready: Ready) -> Result<Ready, Outcome> {
+    fn consented(
+        &self,
+        session: &Session,
+        environment: &str,
+        ready: Ready,
+    ) -> Result<Ready, Outcome> {
         for warning in &ready.review.warnings {
             progress(&format!("warning: in {environment}: {warning}"));
         }
-        if self.yes || !matches!(self.edit, Edit::Archive) || !ready.needs_consent() {
+        if session.is_confirmed() || !matches!(self.edit, Edit::Archive) || !ready.needs_consent() {
             return Ok(ready);
         }
 

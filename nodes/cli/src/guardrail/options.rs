@@ -2,11 +2,14 @@
 
 use featureops_proto::v1;
 use featureops_proto::v1::guard_rule::{OnMissing, Source};
+use featureops_text::format::check_plain_share;
 
 /// A guardrail whose absolute limits may still be in seconds.
 #[derive(Debug, Clone, Default)]
 pub struct RuleArg {
     pub rule: v1::GuardRule,
+    /// Whether it says `missing=hold`. The rule cannot tell, because that is the default.
+    pub holds_if_missing: bool,
     bound_in_seconds: bool,
     change_in_seconds: bool,
 }
@@ -44,10 +47,10 @@ pub fn is_statistic(text: &str) -> bool {
             .is_some_and(|percent| percent.parse::<f64>().is_ok())
 }
 
-/// A percentage or whole basis points, as basis points.
+/// A percentage, or whole basis points that cannot be mistaken for one, as basis points.
 pub fn parse_limit(text: &str) -> Option<u32> {
     let Some(percent) = text.strip_suffix('%') else {
-        return text.parse().ok();
+        return check_plain_share(text.parse().ok()?).ok();
     };
     percent
         .parse::<f64>()
@@ -132,7 +135,10 @@ pub fn parse_rule(text: &str) -> Result<RuleArg, String> {
                 .error_statuses
                 .extend(statuses.split('+').map(str::to_ascii_lowercase)),
             ("warm-up", span) => rule.warm_up_seconds = crate::telemetry::parse_seconds(span)?,
-            ("missing", "hold") => rule.set_on_missing(OnMissing::Unspecified),
+            ("missing", "hold") => {
+                rule.set_on_missing(OnMissing::Unspecified);
+                arg.holds_if_missing = true;
+            }
             ("missing", "ignore") => rule.set_on_missing(OnMissing::Ignore),
             ("missing", "roll-back" | "rollback") => rule.set_on_missing(OnMissing::RollBack),
             ("missing", _) => {

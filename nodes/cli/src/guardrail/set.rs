@@ -15,6 +15,7 @@ use featureops_text::format::count_text;
 
 use super::options::RuleArg;
 use super::{SetArgs, get, name, store};
+use crate::metric::confirm_reset;
 
 /// Series that are listed.
 const MAX_LISTED: usize = 20;
@@ -84,7 +85,11 @@ async fn resolved(session: &Session, arg: RuleArg) -> Result<(v1::GuardRule, boo
     for name in [&rule.per, &rule.metric].into_iter().filter(|name| {
         !name.is_empty() && rule.source() != Source::Telemetry && rule.query.is_empty()
     }) {
-        defined = present(calls::metric(session, name).await).ok().flatten();
+        let recording = session.client.recording();
+        defined = recording.and_then(|earlier| earlier.metric(name));
+        if defined.is_none() {
+            defined = present(calls::metric(session, name).await).ok().flatten();
+        }
     }
 
     let unit = match defined.as_ref().map(|metric| metric.unit.as_str()) {
@@ -172,24 +177,44 @@ pub(super) fn loses_options(new: &v1::GuardRule, old: &v1::GuardRule) -> bool {
     kept != filled
 }
 
-/// Gives the rules that take another's place its options, or else says that those are lost.
-fn keep_or_name_options(rules: &mut [v1::GuardRule], stored: &[v1::GuardRule], keeps: bool) {
-    for rule in rules {
-        let Some(old) = stored.iter().find(|old| replaces(rule, old)) else {
-            continue;
-        };
-        if keeps {
-            *rule = with_kept_options(rule, old);
-        } else if loses_options(rule, old) {
-            progress(&format!(
-                "note: this replaces the guardrail {} with all its options; --update keeps those that you do not give",
-                option_text(old)
-            ));
-        }
+/// Gives a rule the options of the stored one whose place it takes. Without `--update`, it may lose them only if that is confirmed.
+fn take_over_options(
+    session: &Session,
+    args: &SetArgs,
+    rule: &mut v1::GuardRule,
+    stored: &[v1::GuardRule],
+    holds_if_missing: bool,
+) -> Result<(), Failure> {
+    let Some(old) = stored.iter().find(|old| replaces(rule, old)) else {
+        return Ok(());
+    };
+    let unnamed = v1::GuardRule {
+        on_missing: if holds_if_missing { 0 } else { old.on_missing },
+        ..old.clone()
+    };
+
+    if args.update {
+        *rule = with_kept_options(rule, &unnamed);
+        return Ok(());
     }
+
+    // A direction never goes back to a default. That of an absolute limit goes with the limit.
+    if old.bound.is_none() {
+        rule.higher_is_better = rule.higher_is_better.or(old.higher_is_better);
+    }
+    if !loses_options(rule, &unnamed) {
+        return Ok(());
+    }
+
+    let effect = format!(
+        "this replaces the guardrail {} with all its options; --update keeps those that you do not give",
+        option_text(old)
+    );
+    confirm_reset(session, &args.write, &effect)
 }
 
-pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, mut args: SetArgs) -> Result<(), Failure> {
+    let given = std::mem::take(&mut args.metric);
     let flag = &args.flag;
     let new = v1::Guard {
         name: name(session, flag)?,
@@ -200,14 +225,14 @@ pub async fn run(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let mut guard = present(get(session, flag).await)?.unwrap_or(new);
     let mut rules = Vec::new();
     let mut of_telemetry = Vec::new();
-    for arg in args.metric {
-        let (rule, is_telemetry) = resolved(session, arg).await?;
+    for arg in given {
+        let holds_if_missing = arg.holds_if_missing;
+        let (mut rule, is_telemetry) = resolved(session, arg).await?;
+        if !args.replace {
+            take_over_options(session, &args, &mut rule, &guard.rules, holds_if_missing)?;
+        }
         of_telemetry.extend(is_telemetry.then(|| rule.metric.clone()));
         rules.push(rule);
-    }
-
-    if !args.replace {
-        keep_or_name_options(&mut rules, &guard.rules, args.update);
     }
 
     let changes_settings = !guard.rules.is_empty()

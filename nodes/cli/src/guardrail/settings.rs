@@ -7,11 +7,12 @@ use featureops_proto::v1::{self, GuardSettings};
 use featureops_state::guards::rules::option_text;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::Tone;
-use featureops_terminal::session::{Session, WriteArgs, progress, rehearsed};
+use featureops_terminal::session::{Session, WriteArgs, rehearsed};
 use featureops_text::internal::review::parse_stages;
 
 use super::set::{loses_options, replaces};
 use super::{RuleArg, parse_rule};
+use crate::metric::confirm_reset;
 use crate::rollout::OnHarmArg;
 
 #[derive(Debug, Args)]
@@ -31,7 +32,7 @@ pub struct DefaultsArgs {
     /// Go back to the errors, latency and p99 of the requests that the environment reports.
     #[arg(long, conflicts_with = "metric")]
     reset: bool,
-    /// What a rollback does in rollouts that do not choose.
+    /// What a rollback does in rollouts that do not choose [default: undo].
     #[arg(long, value_name = "WHAT")]
     on_harm: Option<OnHarmArg>,
     /// The stages of rollouts that name none, as for 'rollout start'. Needs approval where changes do.
@@ -63,6 +64,7 @@ pub async fn get(session: &Session) -> Result<GuardSettings, Failure> {
     session
         .read(v1::GetGuardSettingsRequest {
             parent: session.parent(),
+            ..Default::default()
         })
         .await
 }
@@ -102,17 +104,24 @@ fn parsed_stages(text: &str) -> Result<Stages, Failure> {
     })
 }
 
-/// Names each earlier default whose successor lacks some of its options.
-fn name_lost_options(rules: &[v1::GuardRule], earlier: &[v1::GuardRule]) {
+/// Fails if the successor of an earlier default lacks some of its options, unless that is confirmed.
+fn confirm_lost_options(
+    session: &Session,
+    write: &WriteArgs,
+    rules: &[v1::GuardRule],
+    earlier: &[v1::GuardRule],
+) -> Result<(), Failure> {
     for old in earlier.iter().filter(|old| !rules.contains(old)) {
         let successor = rules.iter().find(|rule| replaces(rule, old));
         if successor.is_some_and(|rule| loses_options(rule, old)) {
-            progress(&format!(
-                "note: this replaces the default guardrail {} with all its options; repeat those that should stay",
+            let effect = format!(
+                "this replaces the default guardrail {} with all its options; repeat those that should stay",
                 option_text(old)
-            ));
+            );
+            confirm_reset(session, write, &effect)?;
         }
     }
+    Ok(())
 }
 
 pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failure> {
@@ -130,7 +139,7 @@ pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failu
             .unwrap_or_else(featureops_guard::suggest::requests);
 
         rules = featureops_guard::suggest::with_defaults(rules, others.clone());
-        name_lost_options(&rules, &others);
+        confirm_lost_options(session, &args.write, &rules, &others)?;
     }
 
     let defaults = (args.reset || !rules.is_empty()).then_some(Defaults { rules });
@@ -160,8 +169,10 @@ pub async fn defaults(session: &Session, args: DefaultsArgs) -> Result<(), Failu
             let stages = stages_option(&effective_stages(&settings));
             page.line(Tone::Plain, format!("Rollouts that name no stages use {stages}."));
         }
-        if settings.on_harm() == v1::OnHarm::Undo {
-            page.line(Tone::Plain, "A rollback undoes only the rollout, unless that says otherwise.");
+        match settings.on_harm() {
+            v1::OnHarm::Undo => page.line(Tone::Plain, "A rollback undoes only the rollout, unless that says otherwise."),
+            v1::OnHarm::Trip => page.line(Tone::Plain, "A rollback turns on the kill switch, unless the rollout says otherwise."),
+            v1::OnHarm::Unspecified => {}
         }
         rehearsed(page, &args.write);
     })

@@ -20,7 +20,7 @@ pub struct GoalArgs {
     #[arg(long)]
     metric: Option<String>,
     /// Minimum detectable relative improvement [default: the median past win, or 0.05].
-    #[arg(long, value_parser = format::parse_fraction)]
+    #[arg(long, value_parser = format::parse_lift)]
     lift: Option<f64>,
     /// The metric's current rate or mean [default: from the event history, or else the latest experiment].
     #[arg(long, value_parser = format::parse_fraction)]
@@ -92,7 +92,7 @@ pub async fn run(session: &Session, args: GoalArgs) -> Result<(), Failure> {
     })?;
 
     if chosen.source == "model" && !design.reused {
-        super::confirm_unread(&format!("the idea \"{}\"", chosen.hypothesis))?;
+        super::confirm_unread(session, &format!("the idea \"{}\"", chosen.hypothesis))?;
     }
 
     let name = chosen

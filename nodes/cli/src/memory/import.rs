@@ -8,10 +8,9 @@ use featureops_datafile::{Options, Table};
 use featureops_memory::MAX_TEXT_BYTES;
 use featureops_memory::variations::flag_key;
 use featureops_proto::v1::{
-    ImportMemoryRequest, ListMetricsRequest, MemoryEntry, MemoryImport, MemorySource, Metric,
+    ImportMemoryRequest, ListMetricsRequest, MemoryEntry, MemoryImport, Metric,
 };
 use featureops_state::store::Resource as _;
-use featureops_terminal::consequences::{agrees, has_person};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_terminal::table_args::{RowReport, TableArgs, in_file};
@@ -56,7 +55,7 @@ fn tell(remark: Remark) {
         Remark::Clipped(start) => format!(
             "warning: only the first {MAX_TEXT_BYTES} bytes are kept of the note '{start}...'"
         ),
-        Remark::LastRowIsTotal(label) => return super::meta::warn_about_total(&label),
+        Remark::LastRowIsTotal(label) => super::meta::note_about_total(&label),
         Remark::ReadInPercent(heading) => {
             format!("note: the column '{heading}' is read in percent, so 6.5 is +6.5%")
         }
@@ -121,30 +120,6 @@ async fn metrics(session: &Session) -> Result<Vec<Metric>, Failure> {
     Ok(all.metrics)
 }
 
-/// Warns of the experiments that an import removes, and returns whether there are any.
-fn warn_of_loss(session: &Session, stored: &MemorySource) -> bool {
-    let Some(loss) = stored.overlap.as_ref().and_then(overlap::loss) else {
-        return false;
-    };
-    let warning = format!("{loss} To keep both sheets, give each its own --source.");
-    session.client.warnings().print(&warning);
-    true
-}
-
-/// Asks a person at a terminal before results leave the memory.
-async fn confirm(session: &Session, request: &ImportMemoryRequest) -> Result<(), Failure> {
-    let rehearsal = ImportMemoryRequest {
-        validate_only: true,
-        ..request.clone()
-    };
-    if warn_of_loss(session, &session.read(rehearsal).await?) && !agrees("Go ahead?") {
-        return Err(Failure::refused(
-            "the import was not confirmed; nothing was changed",
-        ));
-    }
-    Ok(())
-}
-
 pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
     let stem = args
         .file
@@ -166,12 +141,7 @@ pub async fn run(session: &Session, args: &ImportArgs) -> Result<(), Failure> {
         ..Default::default()
     };
 
-    if has_person() && !args.write.dry_run {
-        confirm(session, &request).await?;
-    }
-
     let stored = writer.write(request).await?;
-    warn_of_loss(session, &stored);
     let done = verb(args.write.dry_run, "Imported", "Would import");
     let experiments = format::plural(stored.experiments.into(), "experiment");
     session.show_done(&stored, format!("{done} {experiments} as {source}"))?;

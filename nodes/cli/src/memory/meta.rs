@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use featureops_datafile::past_results::is_total;
 use featureops_datafile::{Options, Table};
 use featureops_memory::meta::{Method, Study, pool};
 use featureops_terminal::failure::Failure;
@@ -32,13 +33,10 @@ pub struct MetaArgs {
     table: TableArgs,
 }
 
-/// Warns if the last row's label suggests that it summarizes the other rows.
-pub(super) fn warn_about_total(label: &str) {
-    if featureops_datafile::past_results::is_total(label) {
-        progress(&format!(
-            "warning: the last row, '{label}', counts as an experiment; remove it if it is a summary"
-        ));
-    }
+pub(super) fn note_about_total(label: &str) -> String {
+    format!(
+        "note: the last row, '{label}', is left out as a summary; rename it if it is an experiment"
+    )
 }
 
 /// One element per row: `None` if a value is missing.
@@ -85,7 +83,10 @@ fn read(args: &MetaArgs) -> Result<Vec<Option<Study>>, String> {
         studies.push(study);
     }
 
-    warn_about_total(&label);
+    if studies.len() > 1 && is_total(&label) {
+        studies.pop();
+        progress(&note_about_total(&label));
+    }
     print_notes(&table);
     Ok(studies)
 }

@@ -321,15 +321,10 @@ fn graph(page: &mut Page, stats: &v1::MemoryStats) {
     page.line(Tone::Plain, "}");
 }
 
-/// Warns before a model's new answer is saved, and asks a person at a terminal.
-fn confirm_unread(what: &str) -> Result<(), Failure> {
+/// Warns before a model's new answer is saved, which takes a confirmation.
+fn confirm_unread(session: &Session, what: &str) -> Result<(), Failure> {
     featureops_terminal::session::progress(&format!(
         "warning: the language model has just written {what}, because this node has no earlier list of yours"
     ));
-    if crate::ask::agrees_or_is_absent("Save it?") {
-        return Ok(());
-    }
-    Err(Failure::refused(
-        "the proposal was not confirmed; nothing was changed",
-    ))
+    session.confirm("Save it?")
 }

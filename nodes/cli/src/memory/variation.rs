@@ -189,7 +189,7 @@ pub async fn run(
         .iter()
         .any(|variation| variation.source == "model");
     if args.apply && has_model && !set.reused {
-        super::confirm_unread("this list")?;
+        super::confirm_unread(session, "this list")?;
     }
     match set.flag.filter(|_| args.apply) {
         Some(flag) => calls::save_flag(session, flag).await,

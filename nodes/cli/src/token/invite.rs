@@ -3,14 +3,14 @@
 use std::time::Duration;
 
 use clap::Args;
-use featureops_proto::internal::roles::{self, ScopedRole};
+use featureops_proto::internal::roles::ScopedRole;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_text::span::{moment_text, parse_span};
 
-use super::{RoleParser, id_of, name_of, what};
+use super::{RoleParser, id_of, name_of, token_with, what};
 
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
@@ -26,7 +26,7 @@ pub struct InviteArgs {
     /// Role of a new person: view, edit, approve, operate, member or admin, scoped as for `token create`. Repeatable.
     #[arg(long = "role", value_name = "ROLE", value_parser = RoleParser, hide_possible_values = true)]
     roles: Vec<ScopedRole>,
-    /// Restrict a new person to this environment. Repeatable [default: all].
+    /// Restrict a new person to this environment, or '*' for all. Repeatable [default: the one that --environment names, or else all].
     #[arg(long = "in", value_name = "ENVIRONMENT", requires = "roles")]
     environments: Vec<String>,
     /// How long the link works, at most 30d [default: 7d].
@@ -48,12 +48,12 @@ fn validity(text: &str) -> Result<Duration, String> {
     Ok(span)
 }
 
-pub async fn run(session: &Session, args: InviteArgs) -> Result<(), Failure> {
+pub async fn run(session: &Session, args: InviteArgs, chosen: &[String]) -> Result<(), Failure> {
     let writer = session.writer(&args.write)?;
     let rights = if args.roles.is_empty() {
         v1::Token::default()
     } else {
-        roles::token_with(&args.roles, &args.environments).map_err(Failure::usage)?
+        token_with(&args.roles, &args.environments, chosen)?
     };
 
     let seconds = args.valid.map_or(0, |span| span.as_secs());

@@ -118,7 +118,7 @@ impl Reader {
 
             if wanted > end_offset {
                 return Err(format!(
-                    "{name} ends before the stored offset {wanted}; if the topic was recreated, run 'featureops connector reset kafka-in'"
+                    "{name} ends before the stored offset {wanted}; if the topic was recreated, run 'featureops connector reset kafka-in --topic {topic}'"
                 ));
             }
 

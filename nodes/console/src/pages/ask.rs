@@ -14,6 +14,12 @@ const REMEMBERED_TURNS: usize = 6;
 /// Lets the result add the conversation so far to the form above it.
 const FORM: &str = "ask";
 
+/// Whether a plan only turns on kill switches, which a team's member may do.
+fn is_kill_switch(plan: &v1::AskPlan) -> bool {
+    let mut steps = plan.steps.iter();
+    steps.all(|step| matches!(step.request, Some(Operation::TripFlag(_))))
+}
+
 pub fn show(cx: &Context) -> Page {
     let form = html! {
         form.stack id=(FORM) method="post" action=(cx.url("ask")) {
@@ -148,7 +154,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 @if !plan.diff.is_empty() {
                     details { summary { "Definition" } (ui::diff(&plan.diff)) }
                 }
-                @if cx.may(Role::Edit) || cx.may(Role::Operate) {
+                @if cx.may(Role::Edit) || cx.may(Role::Operate) || (cx.may(Role::Member) && is_kill_switch(plan)) {
                     (cx.post(html! {
                         (hidden("text", cx.form.raw("text")))
                         (ui::hidden_message("plan", plan))

@@ -92,6 +92,7 @@ pub async fn of_flag(cx: &Context) -> Result<Html> {
                 div.actions {
                     (cx.confirm("add", "Add guardrail", "primary", html! {
                         (cx.field("metric", "Metric").example("error").hint("A metric key or a telemetry name.").required())
+                        (cx.field("better", "Which way is better").select([("", "As already known"), ("lower", "Lower"), ("higher", "Higher")]))
                         div.fields {
                             (cx.field("statistic", "Statistic").select([("", "Automatic"), ("mean", "Mean"), ("p50", "Median"), ("p95", "95th percentile"), ("p99", "99th percentile")]))
                             (cx.field("limit", "Tolerated harm (%)").kind("number").initial(5))
@@ -137,6 +138,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         ("add", _) => guard.rules.push(v1::GuardRule {
             metric: cx.form.text("metric"),
             statistic: cx.form.text("statistic"),
+            higher_is_better: match cx.form.raw("better") {
+                "higher" => Some(true),
+                "lower" => Some(false),
+                _ => None,
+            },
             // The API reads 0 as its default.
             limit_basis_points: cx
                 .form

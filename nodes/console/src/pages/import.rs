@@ -44,6 +44,14 @@ async fn read(cx: &Context) -> Result<Import> {
     };
 
     let file = prepare(cx.form.raw("document"), select.as_deref(), &target).map_err(problem)?;
+    if let Some(exported) = &file.other_environment {
+        let message = format!(
+            "The file is from `{exported}`, but would go into {}. To confirm that, enter `{exported}` here.",
+            cx.environment
+        );
+        return Err(invalid("source", message));
+    }
+
     let without_safe = file.without_safe;
     let mut notes: Vec<_> = file
         .skipped
@@ -100,10 +108,10 @@ pub async fn show(cx: &Context) -> Result<Page> {
             (ui::file_picker("Upload a file", "document"))
             (cx.field("document", "Flags").example("JSON or YAML").required().area())
             div.fields {
-                (cx.field("source", "Environment in the file").hint("For an export that holds several."))
+                (cx.field("source", "Environment in the file").hint("For an export that holds several, or is from another environment."))
                 (cx.field("safe", "Safe variants").initial("off, default").hint("For the kill switch, if the file names none. A flag gets the first of these that it has."))
             }
-            (cx.field("conflicts", "If a flag changed both here and in the file").select([(0, "Stop, and name it"), (1, "Keep it as it is here"), (2, "Take the file's, for all flags")]))
+            (cx.field("conflicts", "If the file conflicts with a flag here").select([(0, "Stop, and name it"), (1, "Keep it as it is here"), (2, "Take the file's, for all flags")]))
         }))
         div.actions { (submit("review", "Review import", if ui::is_blank(&review) { "primary" } else { "" })) }
         (review)

@@ -64,6 +64,7 @@ fn badge(item: &Item) -> Html {
         Kind::RejectedChange => (Tone::Neutral, "Rejected"),
         Kind::WaitingEdit => (Tone::Warning, "Not applied"),
         Kind::LostGuardrails => (Tone::Warning, "Unguarded"),
+        Kind::History => (Tone::Warning, "Not stored"),
         Kind::FailedChange => (Tone::Bad, "Failed"),
         Kind::Removal => (Tone::Good, "Finished"),
     };
@@ -195,13 +196,13 @@ async fn detail(cx: &Context, item: &Item) -> Result<Html> {
 }
 
 /// A rollback has no item of its own while its incident is open.
-async fn resume_if_tripped(cx: &Context, key: &str) -> Result<Html> {
+async fn resume_if_rolled_back(cx: &Context, key: &str) -> Result<Html> {
     let flag = cx
         .optional(v1::GetFlagRequest {
             name: cx.name("flags", key),
         })
         .await?;
-    let Some(flag) = flag.filter(|flag| flag.trip.is_some()) else {
+    let Some(flag) = flag.filter(|flag| flag.trip.is_some() || flag.rollout_undone) else {
         return Ok(html! {});
     };
     let of_flag = cx.embed(&cx.environment, &format!("flags/{key}")).await?;
@@ -287,7 +288,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Html, Html)>> {
             let buttons = html! {
                 a.button.primary href=(cx.url(&cx.path)) { "Investigate" }
                 @if !incident.flag.is_empty() {
-                    (resume_if_tripped(cx, &incident.flag).await?)
+                    (resume_if_rolled_back(cx, &incident.flag).await?)
                 }
                 (incidents::resolve_button(cx, ""))
             };
@@ -341,6 +342,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Html, Html)>> {
         | Kind::FailedChange
         | Kind::WaitingEdit
         | Kind::LostGuardrails
+        | Kind::History
         | Kind::Removal
         | Kind::Unspecified => {
             return Ok(None);

@@ -81,7 +81,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         }))
         (card("Holdouts", html! {
             p.muted {
-                "Users in a holdout take part in no experiment that uses it. Open one to compare them with everyone else."
+                "Users in a holdout take part in no experiment that uses it. A running experiment keeps the holdouts that it started with. Open one to compare them with everyone else."
             }
             (table(&["Holdout", "Held out of", "#Users", "#Actions"], holdout_rows, ""))
             @if may_edit {

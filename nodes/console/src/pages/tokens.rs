@@ -288,7 +288,7 @@ pub fn first_token_fields() -> Html {
     html! {
         (hidden("role", Role::Admin.as_str_name()))
         p.banner.warning {
-            "The first token is an admin token. From then on, the console, the command line and clients that send events need a token."
+            "The first token is an admin token. From then on, the console, the command line and all applications need a token."
         }
     }
 }
@@ -374,8 +374,6 @@ pub async fn update(cx: &Context, chosen: Option<Vec<ScopedRole>>, done: &str) -
     if new_roles.is_empty() {
         return Err(invalid("new_roles", "Enter at least one role."));
     }
-    let token =
-        roles::token_with(&new_roles, &cx.form.list("scope")).map_err(Status::invalid_argument)?;
     let before = cx
         .read(v1::GetTokenRequest {
             name: cx.form.text("updated"),
@@ -392,10 +390,9 @@ pub async fn update(cx: &Context, chosen: Option<Vec<ScopedRole>>, done: &str) -
         ));
     }
 
-    let notice = roles::widening_warning(&before, &token).map_or_else(
-        || done.to_owned(),
-        |warning| format!("{done}, and {warning}"),
-    );
+    let given = roles::replacing(&before, &new_roles);
+    let token =
+        roles::token_with(&given, &cx.form.list("scope")).map_err(Status::invalid_argument)?;
     let request = v1::UpdateTokenRequest {
         token: Some(v1::Token {
             name: before.name,
@@ -403,7 +400,7 @@ pub async fn update(cx: &Context, chosen: Option<Vec<ScopedRole>>, done: &str) -
         }),
         ..Default::default()
     };
-    cx.save(request, &notice).await
+    cx.save(request, done).await
 }
 
 /// Creates a token that is named by the field `name`. The response has its secret.
@@ -452,7 +449,6 @@ async fn issue_as(
 ) -> Result<v1::CreateTokenResponse> {
     let token = v1::Token {
         name: format!("tokens/{id}"),
-        client_flags_only: roles == [Role::Browser],
         roles: roles.iter().copied().map(i32::from).collect(),
         ..token
     };
@@ -478,9 +474,6 @@ pub async fn create(cx: &Context, roles: &[Role], token: v1::Token) -> Result<Ou
     let content = html! {
         div.stack {
             (ui::secret("token", &created.secret))
-            @for warning in &created.warnings {
-                p { "Warning: " (warning) "." }
-            }
             @if cx.key() == "people" {
                 p { "They sign in with it at " code { (cx.origin) "/console/" } "." }
             }

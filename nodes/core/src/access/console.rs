@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn only_a_trusted_proxy_names_the_client() {
-        let access = Access::new(&Anonymous::OnLoopback, true, &Limits::default());
+        let access = Access::new(&Anonymous::Nowhere, true, &Limits::default());
         let access = access.with_passwords(PasswordSettings {
             trusted_proxies: vec!["10.0.0.0/8".parse().unwrap()],
             ..PasswordSettings::default()

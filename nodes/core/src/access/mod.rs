@@ -4,8 +4,7 @@
 //!   path ──> rules: required roles, and whether anonymous calls are allowed      not in the table: not found
 //!   authorization: Bearer fo_..  ──> keys (published by the state machine) ──> Grant: name, roles, scope
 //!   no token in the cluster, listeners on loopback ──> open: callers name themselves
-//!   no token sent ──> evaluation where anonymous access is allowed; otherwise UNAUTHENTICATED
-//!                     (a request through a proxy does not get the rights of local programs)
+//!   no token sent ──> evaluation in the environments that a setting has opened; otherwise UNAUTHENTICATED
 //!                                      │
 //!              scope: the names in the request are checked against a scoped token
 //! ```
@@ -40,7 +39,7 @@ use grant::Grant;
 use parking_lot::Mutex;
 use rates::{Bucket, Peers, Rate};
 use rules::{Kind, Rule, Strangers};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use crate::limits::Limits;
 use crate::refusal;
@@ -51,12 +50,12 @@ const CREATE_TOKEN: &str = "/featureops.v1.TokenService/CreateToken";
 /// How often a stream's token is rechecked.
 const STANDING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Environments that callers without a token may evaluate in.
+/// Environments that callers without a token may evaluate in, once a token exists.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum Anonymous {
-    /// All of them for direct callers of a node that listens on loopback only. None elsewhere, or through a proxy.
+    /// None of them.
     #[default]
-    OnLoopback,
+    Nowhere,
     /// All of them.
     Everywhere,
     /// Only these, which may be none.
@@ -100,8 +99,6 @@ pub struct Access {
     loopback: bool,
     /// What anonymous callers may evaluate; `None` for everything.
     strangers: Option<Arc<Grant>>,
-    /// Anonymous callers may evaluate only because the node is on loopback, and not because someone chose it.
-    is_anonymous_by_default: bool,
     /// Local programs need a token for `/metrics` too.
     metrics_need_token: bool,
     passwords: console::PasswordSettings,
@@ -121,9 +118,8 @@ impl Access {
     #[must_use]
     pub fn new(anonymous: &Anonymous, loopback: bool, limits: &Limits) -> Self {
         let strangers = match anonymous {
-            Anonymous::OnLoopback if loopback => None,
             Anonymous::Everywhere => None,
-            Anonymous::OnLoopback => Some(Vec::new()),
+            Anonymous::Nowhere => Some(Vec::new()),
             Anonymous::In(environments) => Some(environments.clone()),
         };
 
@@ -132,8 +128,7 @@ impl Access {
             revision: AtomicU64::new(0),
             loopback,
             strangers: strangers.map(|environments| Arc::new(Grant::stranger(environments))),
-            is_anonymous_by_default: loopback && *anonymous == Anonymous::OnLoopback,
-            metrics_need_token: false,
+            metrics_need_token: true,
             passwords: console::PasswordSettings::default(),
             writes: Rate::per_second(limits.writes_per_second),
             events: Rate::per_second(limits.fact_requests_per_second),
@@ -160,11 +155,8 @@ impl Access {
     #[must_use]
     pub fn rule_for(&self, path: &str, is_proxied: bool) -> Option<Rule> {
         let rule = *rules::of(path)?;
-        let needs_token = match rule.strangers {
-            Strangers::Evaluate => is_proxied && self.is_anonymous_by_default,
-            Strangers::Loopback => is_proxied || self.metrics_need_token,
-            Strangers::Never | Strangers::Always => false,
-        };
+        let needs_token =
+            rule.strangers == Strangers::Loopback && (is_proxied || self.metrics_need_token);
         Some(if needs_token {
             Rule {
                 strangers: Strangers::Never,
@@ -187,30 +179,10 @@ impl Access {
         now: Now,
     ) -> Result<Admitted, Status> {
         let rule = self.rule_for(uri.path(), true);
-        let result = self.admit(rule.as_ref(), uri, headers, peer, now);
-        let admits_direct_caller = || {
-            let direct_rule = self.rule_for(uri.path(), false);
-            self.admit(direct_rule.as_ref(), uri, headers, None, now)
-                .is_ok()
-        };
-
-        match result {
+        match self.admit(rule.as_ref(), uri, headers, peer, now) {
             Ok(Admitted::Open) if uri.path() == CREATE_TOKEN => Err(proxy::first_token_refused()),
-            Err(status) if status.code() == Code::Unauthenticated && admits_direct_caller() => {
-                Err(proxy::token_needed())
-            }
             result => result,
         }
-    }
-
-    /// Says who can read the rules without a token and how to stop that, unless someone has chosen who can.
-    #[must_use]
-    pub fn default_access_notice(&self) -> Option<&'static str> {
-        self.is_anonymous_by_default.then_some(
-            "programs on the node's machine can still evaluate flags and read all rules without a token, and so \
-             can anyone behind a proxy that adds no X-Forwarded-For header; to stop that, restart the node with \
-             --anonymous-evaluation none",
-        )
     }
 
     /// Loads the current tokens, keeping the last use and rate limiters of those that remain.

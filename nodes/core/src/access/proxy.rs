@@ -1,7 +1,7 @@
 //! Keeps a proxy on the node's machine from passing the rights of local programs on to everyone.
 //!
-//! A node on loopback lets local programs evaluate flags and read `/metrics` without a token. A proxy connects from
-//! loopback too, so its requests are recognized by their headers and their HTTP version.
+//! A node on loopback lets local programs create the first token, and a setting can open `/metrics` to them. A proxy
+//! connects from loopback too, so its requests are recognized by their headers and their HTTP version.
 
 use axum::http::{HeaderName, Request, Version, header};
 use tonic::Status;
@@ -21,14 +21,6 @@ fn is_proxy_header(name: &HeaderName) -> bool {
         || name == header::VIA
         || name == "x-real-ip"
         || name.as_str().starts_with("x-forwarded-")
-}
-
-/// The error for a proxied request without a token, which a local program could have made.
-pub(super) fn token_needed() -> Status {
-    let message = "a token is needed, because this request came through a proxy (it has a Forwarded, X-Forwarded-*, \
-         X-Real-IP or Via header, or uses HTTP/1.0): send authorization: Bearer fo_...; to let anyone evaluate \
-         flags, name their environment in the node's setting anonymous_evaluation";
-    refusal::unauthenticated("TOKEN_MISSING", message.to_owned())
 }
 
 /// The error for a proxied request that would create the cluster's first token.

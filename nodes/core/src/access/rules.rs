@@ -522,7 +522,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             // Each step also takes the role of its own method.
             (
                 "ApplyPlan",
-                rule(&[Edit, Operate], Names(&["parent"]), Flags::Left),
+                rule(&[Edit, Operate, Member], Names(&["parent"]), Flags::Left),
             ),
         ],
     ),

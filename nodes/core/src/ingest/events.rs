@@ -298,10 +298,9 @@ impl<'a> Builder<'a> {
         for metric in readers {
             let value = match metric
                 .reader
-                .read(self.envelope.source, event.value, &|name| {
-                    nested(properties, name)
-                }) {
-                Reading::Value(value) => fixed_point(&metric.entry, Some(value)),
+                .read(event.value, &|name| nested(properties, name))
+            {
+                Reading::Value(value) => fixed_point(&metric.entry, value),
                 Reading::MissingValue => Err(Verdict::MissingValue),
                 _ => continue,
             };

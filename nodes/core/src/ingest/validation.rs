@@ -359,7 +359,7 @@ pub(super) fn check_outcome(event: &Outcome) -> Result<(), Verdict> {
     check_attributes(&event.attributes)
 }
 
-pub(super) fn fixed_point(metric: &MetricEntry, value: Option<f64>) -> Result<i64, Verdict> {
+pub(super) fn fixed_point(metric: &MetricEntry, value: f64) -> Result<i64, Verdict> {
     metric.fixed_point(value).map_err(|fault| match fault {
         Unscalable::NonFinite => Verdict::NonFinite,
         Unscalable::OutOfScale => Verdict::OutOfScale,

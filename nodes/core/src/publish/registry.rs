@@ -76,12 +76,11 @@ impl ExperimentEntry {
 
 impl MetricEntry {
     /// An event's value as the state machine takes it: for a count the event itself, for a proportion whether it converted, else the
-    /// value at the metric's decimal scale. Absent is 1.
+    /// value at the metric's decimal scale.
     ///
     /// # Errors
     /// The value is not finite, or too large at the metric's scale.
-    pub fn fixed_point(&self, value: Option<f64>) -> Result<i64, Unscalable> {
-        let value = value.unwrap_or(1.0);
+    pub fn fixed_point(&self, value: f64) -> Result<i64, Unscalable> {
         match self.kind {
             Kind::Count | Kind::Proportion if !value.is_finite() => Err(Unscalable::NonFinite),
             Kind::Count => Ok(1),
@@ -345,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_value_is_what_its_metrics_kind_makes_of_it() {
-        let of = |kind: Kind, value: Option<f64>| {
+        let of = |kind: Kind, value: f64| {
             MetricEntry {
                 number: 1,
                 kind,
@@ -355,15 +354,14 @@ mod tests {
         };
 
         // However small, a value that is not zero is a conversion; however large, an event is one event.
-        assert_eq!(of(Kind::Proportion, Some(1e-7)), Ok(1));
-        assert_eq!(of(Kind::Proportion, Some(1e300)), Ok(1));
-        assert_eq!(of(Kind::Proportion, Some(0.0)), Ok(0));
-        assert_eq!(of(Kind::Count, Some(1e300)), Ok(1));
-        assert_eq!(of(Kind::Mean, Some(2.675)), Ok(268));
-        assert_eq!(of(Kind::Mean, None), Ok(100));
-        assert_eq!(of(Kind::Mean, Some(1e300)), Err(Unscalable::OutOfScale));
+        assert_eq!(of(Kind::Proportion, 1e-7), Ok(1));
+        assert_eq!(of(Kind::Proportion, 1e300), Ok(1));
+        assert_eq!(of(Kind::Proportion, 0.0), Ok(0));
+        assert_eq!(of(Kind::Count, 1e300), Ok(1));
+        assert_eq!(of(Kind::Mean, 2.675), Ok(268));
+        assert_eq!(of(Kind::Mean, 1e300), Err(Unscalable::OutOfScale));
         for kind in [Kind::Proportion, Kind::Count, Kind::Mean] {
-            assert_eq!(of(kind, Some(f64::NAN)), Err(Unscalable::NonFinite));
+            assert_eq!(of(kind, f64::NAN), Err(Unscalable::NonFinite));
         }
     }
 }

@@ -151,7 +151,7 @@ fn edited(name: &str, held: Option<&Flag>, edit: &Edit, is_one_rule: bool) -> Re
             drop(flag.forced.insert(unit.clone(), variant.clone()))
         }
         Edit::LiftExclusion(Audience { conditions }) => {
-            check_editable(&flag, false)?;
+            check_has_rules(&flag)?;
             return super::exclusion::lift(&flag, conditions).map_or_else(
                 || refuse(format!("no rule of {key} excludes exactly these users; to give them the flag, turn it on for them")),
                 Ok,
@@ -272,13 +272,22 @@ fn check_editable(flag: &Flag, is_for_everyone: bool) -> Result<(), Status> {
         return refuse(format!(
             "an experiment decides who gets {key}; stop it first, or use the kill switch in an emergency")).hint("the kill switch is 'featureops trip'");
     }
-    if !flag.targeting.is_empty() && !is_for_everyone {
-        return refuse(format!(
-            "{key} has JsonLogic targeting; edit that, or turn it on or off for everyone"
-        ))
-        .hint("change it with 'featureops flag set'");
+    if is_for_everyone {
+        return Ok(());
     }
-    Ok(())
+    check_has_rules(flag)
+}
+
+/// An exclusion needs no more than this. It comes before an experiment, whose phase it ends.
+fn check_has_rules(flag: &Flag) -> Result<(), Status> {
+    if flag.targeting.is_empty() {
+        return Ok(());
+    }
+    refuse(format!(
+        "{} has JsonLogic targeting; edit that, or turn it on or off for everyone",
+        key_of(&flag.name)
+    ))
+    .hint("change it with 'featureops flag set'")
 }
 
 fn turn_off(mut flag: Flag, conditions: &[Condition]) -> Result<Flag, Status> {
@@ -306,7 +315,7 @@ fn turn_off(mut flag: Flag, conditions: &[Condition]) -> Result<Flag, Status> {
         return Ok(flag);
     }
 
-    check_editable(&flag, false)?;
+    check_has_rules(&flag)?;
     let target = Target {
         turns_off: true,
         overrides_exclusions: true,

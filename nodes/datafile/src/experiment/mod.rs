@@ -22,7 +22,20 @@ use crate::{Options, Table};
 /// # Errors
 /// Names the file, line and column that could not be read.
 pub fn read_file(path: &Path, layout: &Layout, options: &Options) -> Result<Read, InputError> {
-    read(path, layout, options).map_err(|message| {
+    read_file_with(path, layout, options, &mut |_| {})
+}
+
+/// Like [`read_file`], and shows each batch to `inspect`, because a pipe can be read only once.
+///
+/// # Errors
+/// As [`read_file`].
+pub fn read_file_with(
+    path: &Path,
+    layout: &Layout,
+    options: &Options,
+    inspect: &mut dyn FnMut(&Table),
+) -> Result<Read, InputError> {
+    read(path, layout, options, inspect).map_err(|message| {
         let is_json = path
             .extension()
             .is_some_and(|extension| extension == "json");
@@ -35,7 +48,12 @@ pub fn read_file(path: &Path, layout: &Layout, options: &Options) -> Result<Read
     })
 }
 
-fn read(path: &Path, layout: &Layout, options: &Options) -> Result<Read, String> {
+fn read(
+    path: &Path,
+    layout: &Layout,
+    options: &Options,
+    inspect: &mut dyn FnMut(&Table),
+) -> Result<Read, String> {
     let counted: Vec<String> = numeric_columns(layout)
         .filter_map(|(name, _)| counted_column(name))
         .map(str::to_owned)
@@ -70,6 +88,7 @@ fn read(path: &Path, layout: &Layout, options: &Options) -> Result<Read, String>
     let mut tally = Tally::new(layout, &table)?;
     loop {
         tally.add_batch(&table)?;
+        inspect(&table);
         if !table.next_batch()? {
             return tally.close(&table);
         }

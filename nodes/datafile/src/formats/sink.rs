@@ -100,12 +100,10 @@ impl Sink {
             None => self.add_column(name),
         };
 
-        let read = !self.options.only_expected
-            || self
-                .options
-                .expected
-                .iter()
-                .any(|expected_name| same_name(expected_name, name));
+        let expected = self.options.expected.iter().map(String::as_str);
+        let mut wanted = expected.chain(self.options.first_of.iter().copied());
+        let read =
+            !self.options.only_expected || wanted.any(|wanted_name| same_name(wanted_name, name));
 
         self.columns_read += usize::from(read);
         self.indexes.insert(name.to_owned(), read.then_some(index));
@@ -126,6 +124,14 @@ impl Sink {
                 "column '{name}' is not in every part; all files in a folder must have the same columns"
             ));
         }
+
+        // The names so far are those of the folder's partitions, and of earlier parts.
+        let candidates = self.options.first_of;
+        let found = candidates.iter().find(|candidate| {
+            let mut present = names.iter().chain(&self.metadata.names);
+            present.any(|name| same_name(name, candidate))
+        });
+        self.options.first_of = found.map(std::slice::from_ref).unwrap_or_default();
 
         let mut selected = BTreeMap::new();
         for (position, name) in names.iter().enumerate() {

@@ -82,7 +82,7 @@ const UNLIKELY_LIFT: f64 = 2.0;
 pub enum Remark {
     /// The start of a lesson or conclusion that was too long to keep whole.
     Clipped(String),
-    /// The last row's label suggests that it sums up the other rows.
+    /// The last row's label suggests that it sums up the other rows, so it is left out.
     LastRowIsTotal(String),
     /// Under this heading, 6.5 means 6.5%.
     ReadInPercent(String),
@@ -453,8 +453,9 @@ impl Reader {
     pub fn finish(mut self, table: &Table) -> (Vec<MemoryEntry>, Vec<Remark>) {
         self.scale_errors();
         let mut remarks = std::mem::take(&mut self.remarks);
-        let last = self.entries.last().filter(|entry| is_total(&entry.id));
-        remarks.extend(last.map(|entry| Remark::LastRowIsTotal(entry.id.clone())));
+        let has_others = self.entries.len() > 1;
+        let total = self.entries.pop_if(|last| has_others && is_total(&last.id));
+        remarks.extend(total.map(|entry| Remark::LastRowIsTotal(entry.id)));
         remarks.extend(self.about_sizes(table));
 
         if find(table, &["lower_is_better"]).is_none() {

@@ -29,7 +29,8 @@ joinToken:
 #   oidc: {roles: ["*@example.com=view", "group:sre=admin"]}
 settings: {}
 
-# A ReadWriteMany claim for the event history, mounted at /history. Not needed with S3.
+# A ReadWriteMany claim for the event history, mounted at /history. For S3, give a new cluster the setting
+# initial_history: s3://bucket/prefix instead.
 history:
   existingClaim: ""
 
@@ -88,7 +89,7 @@ backup:
 restore:
   file: ""
   # Starts the restored cluster with a freeze, so that overdue schedules and rollouts wait for you.
-  hold: false
+  hold: true
 
 # Relays serve one environment's flags and queue its events, also while no node answers.
 relay:

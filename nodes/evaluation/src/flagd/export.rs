@@ -17,6 +17,7 @@
 //! | targeting, then an experiment | the allocation where targeting gives null |
 //! | rules, splits, an allocation, variants that holdouts keep | as [`super::rules`] says |
 //! | segments | their clauses put in, their lists left out, as [`super::segments`] says |
+//! | a condition that the dialect cannot say | never lets in a user who is kept out, as [`super::doubts`] says |
 //! | forced units, prerequisites | put before the rule, as [`super::prerequisites`] says |
 //! | a safe variant, staleness, owner, tags, description | no word for them |
 //!

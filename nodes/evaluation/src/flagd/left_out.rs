@@ -3,10 +3,11 @@
 //! It covers the omissions that a flag's author cannot see: segment lists, and prerequisites that flagd's
 //! rules cannot express.
 
+use featureops_proto::internal::flag::serves_safe;
 use featureops_proto::v1;
 
-use super::export::{SyncForm, by_key, key};
-use super::{prerequisites, segments};
+use super::export::{Others, SyncForm, by_key, key};
+use super::{prerequisites, rules, segments};
 use crate::limits;
 
 /// What is left out of a flag's entry.
@@ -75,21 +76,28 @@ pub fn left_out_of<'a>(
             })
         };
 
+        let effect_or = |otherwise: &'static str| {
+            if withholds(flag, &form, &others) {
+                "keep out every user whom the flag's rules might keep out"
+            } else {
+                otherwise
+            }
+        };
+
         let conditions = flag.rules.iter().flat_map(|rule| &rule.conditions);
         for segment in segments::with_lists(conditions, form.segments()) {
+            let effect = effect_or("treat it as empty");
             let message = format!(
-                "the list of segment {segment} is not exported: third-party in-process providers treat it as empty"
+                "the list of segment {segment} is not exported: third-party in-process providers {effect}"
             );
             add(What::SegmentList, message);
         }
 
-        // Without rules, a flag serves its default whether or not its prerequisites are met.
-        let varies =
-            !flag.rules.is_empty() || !flag.targeting.is_empty() || flag.allocation.is_some();
-        if varies && !flag.prerequisites.is_empty() {
+        if depends_on_others(flag) {
             for why in prerequisites::lost(flag, &form, &others) {
+                let effect = effect_or("treat it as not met");
                 let message = format!(
-                    "a prerequisite is not exported ({why}): third-party in-process providers treat it as not met"
+                    "a prerequisite is not exported ({why}): third-party in-process providers {effect}"
                 );
                 add(What::Prerequisite, message);
             }
@@ -97,4 +105,37 @@ pub fn left_out_of<'a>(
 
         all
     }
+}
+
+/// The keys of the flags that keep users out by something that a document cannot say, such as a block list. Their entries
+/// keep out everyone who might be among those users.
+#[must_use]
+pub fn withheld(
+    flags: &[v1::Flag],
+    environment: &v1::Environment,
+    segments: &[v1::Segment],
+) -> Vec<String> {
+    let form = SyncForm::of(environment).with_segments(segments);
+    let by_key = by_key(flags);
+    let others = |id: &str| by_key.get(id).copied();
+
+    let withheld = flags.iter().filter(|flag| withholds(flag, &form, &others));
+    withheld.filter_map(key).map(str::to_owned).collect()
+}
+
+fn withholds(flag: &v1::Flag, form: &SyncForm<'_>, others: Others<'_>) -> bool {
+    if flag.archived || flag.disabled || serves_safe(flag) {
+        return false;
+    }
+
+    let inlining = form.segments().inlining();
+    rules::targeting(flag, &inlining);
+    inlining.withholds.get()
+        || (depends_on_others(flag) && prerequisites::withholds(flag, form, others))
+}
+
+/// Without rules, a flag serves its default whether or not its prerequisites are met.
+fn depends_on_others(flag: &v1::Flag) -> bool {
+    let varies = !flag.rules.is_empty() || !flag.targeting.is_empty() || flag.allocation.is_some();
+    varies && !flag.prerequisites.is_empty()
 }

@@ -17,6 +17,7 @@ mod again;
 mod bucketing;
 mod decides;
 mod document;
+mod doubts;
 mod export;
 #[doc(hidden)]
 pub mod extension;
@@ -35,7 +36,7 @@ pub use bucketing::bucketing_warnings;
 pub use decides::always_decides;
 pub use export::{Others, SyncForm, export, export_for_sync, export_with_segments};
 pub use import::{Imported, bounded, import};
-pub use left_out::{LeftOut, What, left_out, left_out_of};
+pub use left_out::{LeftOut, What, left_out, left_out_of, withheld};
 pub use results::possible_results;
 pub use scope::{confine, flag_set};
 pub use segments::asked;

@@ -16,6 +16,9 @@
 //!   stretch where a text stands for what is hashed;
 //! * another flag's `fractional` over the items of a list, and `$flagd` as a whole.
 //!
+//! If the flag's rules may keep users out of its default, users who are not known to be served get the safe variant, as
+//! [`super::doubts`] says.
+//!
 //! [`lost`] says what of a flag's prerequisites this takes away. And these differ: another flag's targeting that cannot be evaluated is an error of this one, and a result that is a
 //! number names no variant.
 
@@ -24,8 +27,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_proto::v1::{self, FractionalVersion, rule};
 use serde_json::{Value as Json, json};
 
+use super::doubts;
 use super::export::{Others, SyncForm, parsed};
-use super::rules::{admits, all, by_leaf, by_salt, matches, not, ramp_stretches, unless_held};
+use super::rules::{admits, all, by_leaf, by_salt, not, ramp_stretches, unless_held};
 use super::segments::Inlining;
 use crate::ramp::Shares;
 use crate::size::check_size;
@@ -55,18 +59,16 @@ pub(super) fn under(
 
     // Without a rule of its own a flag serves its default, whether or not its prerequisites hold.
     if let Some(rest) = rest {
-        let unmet = Some(unless_held(
-            flag,
-            None,
-            |variant| variant.into(),
-            Json::Null,
-        ))
-        .filter(|rule| !rule.is_null());
-
         let holds = match form.segments().extended_in {
             Some(environment) => super::extension::prerequisites(environment, flag),
             None => inlined.hold(flag, 1),
         };
+        let unmet = match inlined.refuge(flag, &holds) {
+            // Clients want an object, not a bare name.
+            Some(safe) => json!({ "if": [true, safe] }),
+            None => unless_held(flag, None, |variant| variant.into(), Json::Null),
+        };
+        let unmet = Some(unmet).filter(|rule| !rule.is_null());
 
         let last = match holds {
             Json::Bool(true) => Some(rest),
@@ -91,9 +93,16 @@ pub(super) fn lost(flag: &v1::Flag, form: &SyncForm<'_>, others: Others<'_>) -> 
     let mut inlined = Inlined::of(form, others);
     let holds = inlined.hold(flag, 1);
     if inlined.lost.is_empty() && !fits(&holds) {
-        inlined.lost.insert(TOO_LARGE.to_owned());
+        inlined.lost.push(TOO_LARGE.to_owned());
     }
-    inlined.lost.into_iter().collect()
+    Vec::from_iter(BTreeSet::from_iter(inlined.lost))
+}
+
+/// Whether users are kept out because a client cannot tell if they meet a flag's prerequisites.
+pub(super) fn withholds(flag: &v1::Flag, form: &SyncForm<'_>, others: Others<'_>) -> bool {
+    let mut inlined = Inlined::of(form, others);
+    let holds = inlined.hold(flag, 1);
+    inlined.segments.withholds.get() || inlined.refuge(flag, &holds).is_some()
 }
 
 fn fits(rule: &Json) -> bool {
@@ -141,7 +150,7 @@ struct Inlined<'i, 'f> {
     /// Bytes of definitions that may still be put in.
     bytes: usize,
     /// What the dialect cannot say, or has no room for.
-    lost: BTreeSet<String>,
+    lost: Vec<String>,
 }
 
 impl<'i, 'f> Inlined<'i, 'f> {
@@ -152,15 +161,26 @@ impl<'i, 'f> Inlined<'i, 'f> {
             segments: form.segments().inlining(),
             flags: limits::MAX_PREREQUISITE_FLAGS,
             bytes: limits::MAX_TARGETING_BYTES,
-            lost: BTreeSet::new(),
+            lost: Vec::new(),
         }
     }
 
     fn loses(&mut self, id: &str, what: &str) -> Json {
-        self.lost.insert(format!(
+        self.lost.push(format!(
             "{what} of flag {id} cannot be expressed in flagd's format"
         ));
         Json::Bool(false)
+    }
+
+    /// How often something was left out so far.
+    const fn omissions(&self) -> usize {
+        self.lost.len() + self.segments.undecided_tests.get().all
+    }
+
+    /// The variant that takes the default's place for users who fail `holds` in a client, but may meet it on a node.
+    fn refuge<'g>(&self, flag: &'g v1::Flag, holds: &Json) -> Option<&'g str> {
+        let safe = doubts::refuge_of_prerequisites(flag)?;
+        (self.omissions() > 0 || !fits(holds)).then_some(safe)
     }
 
     /// Whether all prerequisites of a flag hold: a condition, or a boolean when that is always the same.
@@ -195,7 +215,7 @@ impl<'i, 'f> Inlined<'i, 'f> {
             return Json::Bool(false);
         }
         if self.flags == 0 || self.bytes < bytes {
-            self.lost.insert(TOO_LARGE.to_owned());
+            self.lost.push(TOO_LARGE.to_owned());
             return Json::Bool(false);
         }
 
@@ -203,8 +223,19 @@ impl<'i, 'f> Inlined<'i, 'f> {
         self.bytes -= bytes;
         let default = of(&flag.default_variant);
         let mut arguments = forced(flag, wanted);
-        let unmet = unless_held(flag, None, wanted, default.clone());
-        let last = match self.hold(flag, level + 1) {
+        let mut unmet = unless_held(flag, None, wanted, default.clone());
+        let earlier_omissions = self.omissions();
+        let holds = self.hold(flag, level + 1);
+
+        // A user who only seems to fail its prerequisites may be kept out by its rules.
+        let mut served = doubts::served_from(flag, 0).into_iter();
+        let can_keep_out = served.any(|variant| variant.is_none_or(|name| wanted(name) == false));
+        if self.omissions() > earlier_omissions && can_keep_out && unmet != false {
+            self.segments.withholds.set(true);
+            unmet = Json::Bool(false);
+        }
+
+        let last = match holds {
             Json::Bool(false) => unmet,
             holds => {
                 if !holds.is_boolean() {
@@ -239,7 +270,7 @@ impl<'i, 'f> Inlined<'i, 'f> {
         default: Json,
         arguments: &mut Vec<Json>,
     ) -> Option<Json> {
-        for rule in &flag.rules {
+        for (position, rule) in flag.rules.iter().enumerate() {
             let end = match rule.serve.as_ref()? {
                 rule::Serve::Variant(variant) => wanted(variant),
                 rule::Serve::Split(split) => {
@@ -266,10 +297,22 @@ impl<'i, 'f> Inlined<'i, 'f> {
             };
 
             let end = unless_held(flag, Some(&rule.id), wanted, end);
-            match matches(rule, &self.segments)? {
-                Json::Bool(false) => {}
-                Json::Bool(true) => return Some(end),
-                condition => arguments.extend([condition, end]),
+            let is_always_met = end == true;
+            // Where the rule may match, the prerequisite is met only if it is met either way.
+            let in_doubt = |_is_blind| {
+                let mut later = doubts::served_from(flag, position + 1)
+                    .into_iter()
+                    .flatten();
+                let can_be_met_later = later.any(|variant| wanted(variant) == true);
+                (can_be_met_later && !is_always_met).then_some(Json::Bool(false))
+            };
+
+            for [condition, end] in doubts::pairs(rule, end, &self.segments, in_doubt)? {
+                match condition {
+                    Json::Bool(false) => {}
+                    Json::Bool(true) => return Some(end),
+                    condition => arguments.extend([condition, end]),
+                }
             }
         }
 
@@ -371,7 +414,7 @@ impl<'i, 'f> Inlined<'i, 'f> {
         let mut rule = parsed(text);
         self.form.put_in(&mut rule);
         let Some(room) = self.bytes.checked_sub(rule.to_string().len()) else {
-            self.lost.insert(TOO_LARGE.to_owned());
+            self.lost.push(TOO_LARGE.to_owned());
             return None;
         };
         self.bytes = room;
@@ -467,7 +510,7 @@ impl<'i, 'f> Inlined<'i, 'f> {
                 Some(json!({ "if": [there, written(by), null] }))
             }
             Some(_) => {
-                self.lost.insert(TOO_LARGE.to_owned());
+                self.lost.push(TOO_LARGE.to_owned());
                 None
             }
         }

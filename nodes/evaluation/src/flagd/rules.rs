@@ -36,7 +36,8 @@ use prost_types::Value;
 use prost_types::value::Kind;
 use serde_json::{Value as Json, json};
 
-use super::segments::{Inlining, every};
+use super::doubts::{self, Doubt};
+use super::segments::{Inlining, every, signed};
 use super::value::{number_to_json, to_json};
 use super::{extension, versions};
 use crate::bound::{self, Bound};
@@ -49,7 +50,7 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
     let mut arguments = Vec::new();
     let mut last = None;
     let is_extended = segments.extended_in().is_some();
-    for rule in &flag.rules {
+    'rules: for (position, rule) in flag.rules.iter().enumerate() {
         let served = match &rule.serve {
             Some(rule::Serve::Variant(variant)) => Json::from(variant.as_str()),
             Some(rule::Serve::Split(split)) if is_extended => extension::split(flag, split),
@@ -81,14 +82,19 @@ pub(super) fn targeting(flag: &v1::Flag, segments: &Inlining<'_, '_>) -> Option<
         };
 
         let served = unless_held(flag, Some(&rule.id), |variant| variant.into(), served);
-        match matches(rule, segments) {
-            None => return Some(broken()),
-            Some(Json::Bool(false)) => {}
-            Some(Json::Bool(true)) => {
-                last = Some(served);
-                break;
+        let in_doubt = |is_blind| doubts::refuge_of_rule(flag, position, is_blind).map(Json::from);
+        let Some(pairs) = doubts::pairs(rule, served, segments, in_doubt) else {
+            return Some(broken());
+        };
+        for [condition, served] in pairs {
+            match condition {
+                Json::Bool(false) => {}
+                Json::Bool(true) => {
+                    last = Some(served);
+                    break 'rules;
+                }
+                condition => arguments.extend([condition, served]),
             }
-            Some(condition) => arguments.extend([condition, served]),
         }
     }
 
@@ -416,23 +422,28 @@ pub(super) fn all(mut conditions: Vec<Json>) -> Option<Json> {
 
 /// Whether a rule's conditions hold: a condition, or a boolean when that is always the same. `None` when one of them is not
 /// well formed.
-pub(super) fn matches(rule: &v1::Rule, segments: &Inlining<'_, '_>) -> Option<Json> {
+pub(super) fn matches(rule: &v1::Rule, segments: &Inlining<'_, '_>, doubt: Doubt) -> Option<Json> {
     rule.conditions
         .iter()
-        .map(|given| condition(given, segments))
+        .map(|given| condition(given, segments, doubt))
         .collect::<Option<_>>()
         .map(every)
 }
 
 /// `None` when the condition is not well formed.
-pub(super) fn condition(given: &v1::Condition, segments: &Inlining<'_, '_>) -> Option<Json> {
+pub(super) fn condition(
+    given: &v1::Condition,
+    segments: &Inlining<'_, '_>,
+    doubt: Doubt,
+) -> Option<Json> {
     if let Some(environment) = segments.extended_in() {
         return extension::condition(environment, given);
     }
     if is_plain(given) {
-        return plain(given, attribute(&given.attribute), segments);
+        return plain(given, attribute(&given.attribute), segments, doubt);
     }
     let (positive, negate) = extended::positive(given);
+    let doubt = doubt.below(negate);
     let options = given.options.as_deref().cloned().unwrap_or_default();
     let is_exact = is_plain(&positive) && !options.convert && !options.ignore_case;
     segments.is_exact.set(segments.is_exact.get() && is_exact);
@@ -450,14 +461,25 @@ pub(super) fn condition(given: &v1::Condition, segments: &Inlining<'_, '_>) -> O
         (_, Some(time), _) if given.attribute == extended::CURRENT_TIME => {
             json!({ bound::sign(given.operator())?: [{ "var": "$flagd.timestamp" }, time.seconds] })
         }
-        _ if !is_plain(&positive) => return Some(Json::Bool(false)),
-        _ if options.any_item => {
-            json!({ "some": [{ "merge": [x] }, plain(&positive, json!({ "var": "" }), segments)?] })
+        _ if !is_plain(&positive) => segments.undecided(doubt, Json::Bool(false), is_there(&x)),
+        _ => {
+            let as_written = if options.any_item {
+                let item = plain(&positive, json!({ "var": "" }), segments, doubt)?;
+                json!({ "some": [{ "merge": [x] }, item] })
+            } else {
+                plain(&positive, x.clone(), segments, doubt)?
+            };
+
+            // Converting and ignoring case only add values that match.
+            if is_exact {
+                as_written
+            } else {
+                segments.undecided(doubt, as_written, is_there(&x))
+            }
         }
-        _ => plain(&positive, x, segments)?,
     };
 
-    Some(if negate { not(holds) } else { holds })
+    Some(signed(negate, holds))
 }
 
 /// A rule about the targeting key, made to read the id that a hashing names. The shares are the same, but not the buckets.
@@ -474,7 +496,12 @@ fn hashed(hashing: &v1::Hashing, rule: Json) -> Json {
 }
 
 /// A condition without options, about the value `x`.
-fn plain(given: &v1::Condition, x: Json, segments: &Inlining<'_, '_>) -> Option<Json> {
+fn plain(
+    given: &v1::Condition,
+    x: Json,
+    segments: &Inlining<'_, '_>,
+    doubt: Doubt,
+) -> Option<Json> {
     let first = given.values.first();
     if let Some(forms) = crate::identity::both_key_forms(given) {
         let found = is_in(&x, &forms)?;
@@ -491,7 +518,7 @@ fn plain(given: &v1::Condition, x: Json, segments: &Inlining<'_, '_>) -> Option<
         // flagd's `sem_ver` has no fourth number.
         if matches!(&bound, Bound::Version(text) if bound::split_revision(text).0 != &**text) {
             segments.is_exact.set(false);
-            return Some(Json::Bool(false));
+            return Some(segments.undecided(doubt, Json::Bool(false), is_there(&x)));
         }
 
         let x = match bound {
@@ -524,7 +551,7 @@ fn plain(given: &v1::Condition, x: Json, segments: &Inlining<'_, '_>) -> Option<
         Operator::Unspecified | Operator::Matches | Operator::InNetwork | Operator::InBuckets => {
             return None;
         }
-        Operator::InSegment | Operator::NotInSegment => segments.condition(given)?,
+        Operator::InSegment | Operator::NotInSegment => segments.condition(given, doubt)?,
         Operator::Equals => equals(&x, first?)?,
         Operator::NotEquals => not(equals(&x, first?)?),
         Operator::In => is_in(&x, &given.values)?,

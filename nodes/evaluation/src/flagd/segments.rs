@@ -6,9 +6,8 @@
 //!   NOT_IN_SEGMENT beta     ──> {"!": [...]}
 //! ```
 //!
-//! A unit list is stored as keyed hashes that clients cannot compute, so it is exported as empty. For units
-//! that are only on the list, IN_SEGMENT is then false and NOT_IN_SEGMENT true. A segment that exceeds a
-//! rule's limits is treated the same way. [`super::left_out`] reports the affected flags.
+//! A unit list is stored as keyed hashes that clients cannot compute, so anybody may be on it: see [`super::doubts`]. A
+//! segment that exceeds a rule's limits is treated the same way. [`super::left_out`] reports the affected flags.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,6 +19,7 @@ use featureops_proto::{Collection, Name};
 use prost_types::value::Kind;
 use serde_json::{Value as Json, json};
 
+use super::doubts::{Doubt, Undecided};
 use super::prerequisites::deep;
 use super::rules;
 use crate::limits;
@@ -60,6 +60,8 @@ impl<'s> Segments<'s> {
             segments: self,
             room: Cell::new(MAX_BYTES),
             is_exact: Cell::new(true),
+            undecided_tests: Cell::new(Undecided { all: 0, blind: 0 }),
+            withholds: Cell::new(false),
         }
     }
 }
@@ -74,6 +76,9 @@ pub(super) struct Inlining<'i, 's> {
     room: Cell<usize>,
     /// False once a condition or a split could not be written.
     pub(super) is_exact: Cell<bool>,
+    pub(super) undecided_tests: Cell<Undecided>,
+    /// True once users are kept out because they may be on a list, or may meet such a condition.
+    pub(super) withholds: Cell<bool>,
 }
 
 impl Inlining<'_, '_> {
@@ -82,30 +87,53 @@ impl Inlining<'_, '_> {
         self.segments.extended_in
     }
 
-    /// A segment condition as JsonLogic, or a boolean if it is constant. `None` if it is malformed.
-    pub(super) fn condition(&self, given: &v1::Condition) -> Option<Json> {
-        let contained = self.asked(given, 0)?;
-        let fits = deep(&contained, 0) <= MAX_DEPTH;
-        self.is_exact.set(self.is_exact.get() && fits);
-        Some(signed(
-            given,
-            if fits { contained } else { Json::Bool(false) },
-        ))
+    /// Stands for a test that a client cannot make. It passes for at least the users of `surely`, and at most those of `possibly`.
+    pub(super) fn undecided(&self, doubt: Doubt, surely: Json, possibly: Json) -> Json {
+        let mut tests = self.undecided_tests.get();
+        tests.all += 1;
+        tests.blind += usize::from(surely == false);
+        self.undecided_tests.set(tests);
+
+        match doubt {
+            Doubt::Fails => surely,
+            Doubt::Holds => {
+                self.withholds.set(true);
+                possibly
+            }
+        }
     }
 
-    /// Whether the unit is in any of the segments, ignoring negation.
-    fn asked(&self, given: &v1::Condition, level: usize) -> Option<Json> {
+    /// Stands for members whom a client does not know.
+    fn anybody(&self, doubt: Doubt) -> Json {
+        self.undecided(doubt, Json::Bool(false), Json::Bool(true))
+    }
+
+    /// A segment condition as JsonLogic, or a boolean if it is constant. `None` if it is malformed.
+    pub(super) fn condition(&self, given: &v1::Condition, doubt: Doubt) -> Option<Json> {
+        let condition = self.asked(given, 0, doubt)?;
+        if deep(&condition, 0) <= MAX_DEPTH {
+            return Some(condition);
+        }
+
+        self.is_exact.set(false);
+        let is_negated = given.operator() == Operator::NotInSegment;
+        Some(signed(is_negated, self.anybody(doubt.below(is_negated))))
+    }
+
+    /// Whether the unit is in any of the segments, or with NOT_IN_SEGMENT in none.
+    fn asked(&self, given: &v1::Condition, level: usize, doubt: Doubt) -> Option<Json> {
+        let is_negated = given.operator() == Operator::NotInSegment;
         let mut found = Vec::with_capacity(given.values.len());
         for value in &given.values {
             let Some(Kind::StringValue(id)) = &value.kind else {
                 return None;
             };
-            found.push(self.contained(id, level)?);
+            found.push(self.contained(id, level, doubt.below(is_negated))?);
         }
-        Some(any(found))
+        Some(signed(is_negated, any(found)))
     }
 
-    fn contained(&self, id: &str, level: usize) -> Option<Json> {
+    fn contained(&self, id: &str, level: usize, doubt: Doubt) -> Option<Json> {
         if level > limits::MAX_SEGMENT_LEVELS {
             return Some(Json::Bool(false));
         }
@@ -113,21 +141,25 @@ impl Inlining<'_, '_> {
             return Some(Json::Bool(false));
         };
 
-        let mut clauses = Vec::with_capacity(segment.clauses.len());
+        let mut clauses = Vec::with_capacity(segment.clauses.len() + 1);
+        if segment.unit_count > 0 {
+            clauses.push(self.anybody(doubt));
+        }
+
         for clause in &segment.clauses {
             let mut conditions = Vec::with_capacity(clause.conditions.len());
             for given in &clause.conditions {
                 conditions.push(match given.operator() {
                     Operator::InSegment | Operator::NotInSegment => {
-                        signed(given, self.asked(given, level + 1)?)
+                        self.asked(given, level + 1, doubt)?
                     }
                     _ => {
-                        let condition = rules::condition(given, self)?;
+                        let condition = rules::condition(given, self, doubt)?;
                         match self.room.get().checked_sub(condition.to_string().len()) {
                             Some(room) => self.room.set(room),
                             None => {
                                 self.is_exact.set(false);
-                                return Some(Json::Bool(false));
+                                return Some(self.anybody(doubt));
                             }
                         }
 
@@ -143,11 +175,12 @@ impl Inlining<'_, '_> {
     }
 }
 
-fn signed(given: &v1::Condition, contained: Json) -> Json {
-    match (given.operator(), contained) {
-        (Operator::NotInSegment, Json::Bool(contained)) => Json::Bool(!contained),
-        (Operator::NotInSegment, contained) => rules::not(contained),
-        (_, contained) => contained,
+/// The condition or its negation. A boolean stays one.
+pub(super) fn signed(is_negated: bool, condition: Json) -> Json {
+    match condition {
+        Json::Bool(holds) => Json::Bool(holds != is_negated),
+        condition if is_negated => rules::not(condition),
+        condition => condition,
     }
 }
 

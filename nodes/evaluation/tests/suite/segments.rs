@@ -1,5 +1,5 @@
 //! Segment evaluation must agree with a naive model on any set of segments. So must a client that evaluates
-//! the exported document, except for lists.
+//! the exported document, except for users for whom a list could decide otherwise.
 
 use std::sync::Arc;
 
@@ -137,8 +137,16 @@ fn context(unit: Option<&str>, country: Option<&str>, age: f64) -> Struct {
     }
 }
 
+/// What the model knows of the lists.
+#[derive(Clone, Copy)]
+enum Lists {
+    Known,
+    /// Whether the user counts as being on each list. A negation turns that around.
+    Assumed(bool),
+}
+
 /// The naive model, without memoization.
-fn in_segment(id: &str, segments: &[Listed], context: &Struct, lists: bool) -> bool {
+fn in_segment(id: &str, segments: &[Listed], context: &Struct, lists: Lists) -> bool {
     let Some(listed) = segments
         .iter()
         .find(|listed| listed.segment.name == name(id))
@@ -155,7 +163,12 @@ fn in_segment(id: &str, segments: &[Listed], context: &Struct, lists: bool) -> b
         _ => String::new(),
     };
 
-    lists && listed.units.contains(&unit.as_str())
+    let is_listed = match lists {
+        Lists::Known => listed.units.contains(&unit.as_str()),
+        Lists::Assumed(is_listed) => is_listed && !listed.units.is_empty(),
+    };
+
+    is_listed
         || listed.segment.clauses.iter().any(|clause| {
             clause
                 .conditions
@@ -164,7 +177,11 @@ fn in_segment(id: &str, segments: &[Listed], context: &Struct, lists: bool) -> b
         })
 }
 
-fn holds(condition: &v1::Condition, segments: &[Listed], context: &Struct, lists: bool) -> bool {
+fn holds(condition: &v1::Condition, segments: &[Listed], context: &Struct, lists: Lists) -> bool {
+    let lists = match (lists, condition.operator()) {
+        (Lists::Assumed(is_listed), Operator::NotInSegment) => Lists::Assumed(!is_listed),
+        _ => lists,
+    };
     let any = || {
         condition.values.iter().any(|value| match &value.kind {
             Some(Kind::StringValue(id)) => in_segment(id, segments, context, lists),
@@ -188,13 +205,21 @@ fn holds(condition: &v1::Condition, segments: &[Listed], context: &Struct, lists
     }
 }
 
-fn served(flag: &v1::Flag, segments: &[Listed], context: &Struct, lists: bool) -> String {
-    let matching = flag.rules.iter().position(|rule| {
+fn first_match(
+    flag: &v1::Flag,
+    segments: &[Listed],
+    context: &Struct,
+    lists: Lists,
+) -> Option<usize> {
+    flag.rules.iter().position(|rule| {
         rule.conditions
             .iter()
             .all(|condition| holds(condition, segments, context, lists))
-    });
-    matching.map_or("off".to_owned(), |nth| format!("v{nth}"))
+    })
+}
+
+fn variant_of(rule: Option<usize>) -> String {
+    rule.map_or("off".to_owned(), |nth| format!("v{nth}"))
 }
 
 /// About attributes, and about segments below the one of this number.
@@ -253,14 +278,14 @@ proptest! {
         let attributes = context(unit, country, age);
         let context = Context::new(&attributes).with_unit_key(&KEY);
         let evaluation = evaluate(&snapshot, ENVIRONMENT, FLAG, &context, 0);
-        let expected = served(&flag, &segments, &attributes, true);
+        let expected = variant_of(first_match(&flag, &segments, &attributes, Lists::Known));
         prop_assert_eq!(evaluation.variant, Some(expected.as_str()));
         prop_assert_ne!(evaluation.reason, Reason::Static);
         prop_assert_eq!(explain(&snapshot, ENVIRONMENT, FLAG, &context, 0).evaluation, evaluation);
         for listed in &segments {
             let id = listed.segment.name.rsplit('/').next().unwrap();
             let (contained, steps) = explain_segment(&snapshot, ENVIRONMENT, id, &context).unwrap();
-            prop_assert_eq!(contained, Some(in_segment(id, &segments, &attributes, true)));
+            prop_assert_eq!(contained, Some(in_segment(id, &segments, &attributes, Lists::Known)));
             prop_assert!(steps.last().is_some_and(|step| Some(step.matched) == contained));
         }
 
@@ -269,8 +294,10 @@ proptest! {
         let blind = evaluate(&snapshot, ENVIRONMENT, FLAG, &keyless, 0);
         prop_assert!(blind.error == Some(EvaluationError::NotReady) || blind.variant == Some(expected.as_str()));
 
-        // A locally evaluating client has no lists.
-        let without_lists = served(&flag, &segments, &attributes, false);
+        // A locally evaluating client has no lists. It serves a rule's variant only if no list could prevent that.
+        let surely = first_match(&flag, &segments, &attributes, Lists::Assumed(false));
+        let possibly = first_match(&flag, &segments, &attributes, Lists::Assumed(true));
+        let without_lists = variant_of(if surely == possibly { surely } else { None });
         let definitions: Vec<Segment> = segments.iter().map(|listed| listed.segment.clone()).collect();
         let environment = v1::Environment { name: format!("environments/{ENVIRONMENT}"), ..v1::Environment::default() };
         let flags = [flag];
@@ -285,6 +312,35 @@ proptest! {
         if without_lists != expected {
             prop_assert!(!left_out(&flags, &v1::Environment::default(), &definitions).is_empty());
         }
+    }
+
+    #[test]
+    fn a_client_lets_in_nobody_whom_a_node_keeps_out(
+        segments in family(),
+        rules in vec((conditions(6), prop::sample::select(vec!["off", "v0", "v1"])), 1..4),
+        default in prop::sample::select(vec!["off", "v0"]),
+        unit in prop::sample::select(UNITS.to_vec()),
+        country in prop::sample::select(COUNTRIES.to_vec()),
+    ) {
+        let mut flag = flag(rules.iter().map(|(conditions, _)| conditions.clone()).collect());
+        flag.default_variant = Some(default.to_owned());
+        for (written, (_, variant)) in flag.rules.iter_mut().zip(&rules) {
+            written.serve = Some(rule::Serve::Variant((*variant).to_owned()));
+        }
+
+        let flags = [flag];
+        let attributes = context(Some(unit), Some(country), 30.0);
+        let context = Context::new(&attributes).with_unit_key(&KEY);
+        let node = snapshot(&flags, &segments, 0);
+        let expected = evaluate(&node, ENVIRONMENT, FLAG, &context, 0).variant;
+
+        let definitions: Vec<Segment> = segments.iter().map(|listed| listed.segment.clone()).collect();
+        let environment = v1::Environment::default();
+        let document = export_with_segments(&flags, &environment, &definitions).to_string();
+        let read = import(&document, ENVIRONMENT, &environment).unwrap();
+        let client = snapshot(&read.flags, &[], 0);
+        let answer = evaluate(&client, ENVIRONMENT, FLAG, &context, 0).variant;
+        prop_assert!(answer == expected || answer == Some("off"), "{}", document);
     }
 }
 

@@ -365,15 +365,11 @@ impl Writer<'_> {
             Kind::Proportion if !metric.value_property.is_empty() => {
                 format!("case when {value} <> 0 then 1 when {value} = 0 then 0 end")
             }
-            Kind::Proportion if !measure.has_definition => {
-                "case when e.value = 0 and e.source <> 'segment' then 0 else 1 end".to_owned()
+            Kind::Proportion if !measure.reader.counts_any_event() => {
+                "case when e.value = 0 then 0 else 1 end".to_owned()
             }
             Kind::Proportion | Kind::Count => "1".to_owned(),
-            _ if measure.has_definition => value,
-            _ => {
-                "coalesce(e.value, case when e.source = 'api' or e.source like 'load%' then 1 end)"
-                    .to_owned()
-            }
+            _ => value,
         };
 
         format!("round({}, {})", dialect.double(&value), measure.scale)

@@ -4,7 +4,6 @@ use std::collections::HashMap;
 use std::ops::Range;
 
 use featureops_evaluation::events::{EventReader, Reading};
-use featureops_proto::log::event_log::Source as Origin;
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -51,11 +50,7 @@ impl Comparison<'_> {
             .copied()
             .filter(|value| !value.is_nan());
 
-        let hash = |(seed, reader): (u64, &EventReader)| match reader.read(
-            Origin::Api,
-            value,
-            &property,
-        ) {
+        let hash = |(seed, reader): (u64, &EventReader)| match reader.read(value, &property) {
             Reading::Value(amount) => xxh3_64_with_seed(&amount.to_le_bytes(), seed),
             _ => 0,
         };

@@ -7,6 +7,8 @@ from typing import TypeVar
 
 import requests
 from requests.adapters import HTTPAdapter
+from requests.auth import AuthBase
+from requests.utils import get_auth_from_url
 from urllib3.exceptions import ProtocolError
 
 from .failures import FAILURES, Unavailable, describe_failure, describe_response, raise_for_outage
@@ -19,7 +21,26 @@ SLOW_FAILURE_SECONDS = 1
 CHECK_PATH = "/ofrep/v1/check"
 
 
+class _GivenCredentials(AuthBase):
+    """Sends the token, or else the user and password of the URL. By itself, requests prefers `~/.netrc` to both."""
+
+    def __call__(self, request: requests.PreparedRequest) -> requests.PreparedRequest:
+        credentials = get_auth_from_url(request.url or "")
+        if any(credentials) and "authorization" not in request.headers:
+            request.prepare_auth(credentials)
+        return request
+
+
 class _Session(requests.Session):
+    def __init__(self) -> None:
+        super().__init__()
+        self.auth = _GivenCredentials()
+
+    def rebuild_auth(self, prepared_request: requests.PreparedRequest, response: requests.Response) -> None:
+        """A redirect keeps the token, unless it leads to another host. It takes nothing from `~/.netrc` either."""
+        if self.should_strip_auth(response.request.url or "", prepared_request.url or ""):
+            prepared_request.headers.pop("authorization", None)
+
     def get_redirect_target(self, resp: requests.Response) -> str | None:
         """Only 307 and 308 repeat the request. Any other redirect leads to a page, such as a gateway's sign-in."""
         return super().get_redirect_target(resp) if resp.status_code in (307, 308) else None

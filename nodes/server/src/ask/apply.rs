@@ -2,6 +2,7 @@
 
 use featureops_automation::webhooks;
 use featureops_core::access::grant;
+use featureops_core::consequences::ViableSchedules;
 use featureops_core::definition::{changed, flag as definition};
 use featureops_core::refusal::Hinted as _;
 use featureops_core::request::required;
@@ -12,13 +13,14 @@ use featureops_proto::log::{self, Entry, reply};
 use featureops_proto::v1::ask_step::Request as Step;
 use featureops_proto::v1::{self, AskPlan, Flag, schedule};
 use featureops_state::State;
-use featureops_state::consequences::Findings;
+use featureops_state::consequences::{Findings, Purposes};
 use featureops_text::format::key_of;
 use prost::Message as _;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Caller, describe};
+use crate::consequences::kept_rules;
 
 pub(super) const MAX_STEPS: usize = 64;
 
@@ -118,6 +120,7 @@ pub struct Rehearsal {
     /// As the steps leave it.
     pub flag: Option<Flag>,
     pub findings: Findings,
+    pub needs_confirmation: bool,
 }
 
 /// Applies all steps to a copy of the state.
@@ -126,6 +129,7 @@ pub async fn dry_run(
     plan: &AskPlan,
     request_id: &str,
 ) -> Result<Rehearsal, Status> {
+    crate::changes::operation::count_evaluations(caller, &plan.steps).await;
     let owned = caller.clone();
     let plan = plan.clone();
     let request_id = request_id.to_owned();
@@ -145,9 +149,13 @@ fn simulate(
     request_id: &str,
 ) -> Result<(Rehearsal, Vec<featureops_proto::log::entry::Command>), Status> {
     let mut state = caller.host.replica.copy();
-    let mut findings = Findings::default();
-    let mut commands = Vec::new();
     let environment = &caller.environment;
+    let mut findings = Findings {
+        items: kept_rules::of_plan(environment, &plan),
+        ..Findings::default()
+    };
+    let mut needs_confirmation = !findings.is_empty();
+    let mut commands = Vec::new();
     for (at, step) in plan.steps.into_iter().enumerate() {
         let step = required(step.request, "plan.steps.request")?;
 
@@ -168,7 +176,10 @@ fn simulate(
         let Some(command) = command(&state, environment, &plan.flag, step)? else {
             continue;
         };
+        featureops_core::directions::check(&state, &command)?;
         commands.push(command.clone());
+        let purposes = Purposes::of(&state, &command);
+        let schedules = ViableSchedules::of(&state, std::slice::from_ref(&command));
         let entry = Entry {
             principal: Some(caller.principal.clone()),
             request_id: step_id(request_id, at),
@@ -194,12 +205,20 @@ fn simulate(
         if let Some(reply::Result::Refusal(refused)) = reply.result {
             return Err(refusal::refused(&refused));
         }
-        consequences::add(&mut findings, state.findings_at(position));
+
+        let mut of_step = state.findings_at(position);
+        schedules.add_failures(&state, &mut of_step);
+        needs_confirmation |= of_step
+            .items
+            .iter()
+            .any(|finding| purposes.need_confirmation(finding));
+        consequences::add(&mut findings, of_step);
     }
 
     let rehearsal = Rehearsal {
         flag: state.flag(environment, &plan.flag),
         findings: consequences::visible(findings, caller.grant()),
+        needs_confirmation,
     };
     Ok((rehearsal, commands))
 }
@@ -284,6 +303,7 @@ fn command(
 
 /// Runs the steps through the ordinary handlers.
 pub async fn execute(caller: &Caller, plan: &AskPlan, request_id: &str) -> Result<(), Status> {
+    consequences::foresee(kept_rules::of_plan(&caller.environment, plan));
     for (at, step) in plan.steps.iter().enumerate() {
         let result = match required(step.request.as_ref(), "plan.steps.request")? {
             Step::Announce(_) => Box::pin(announce(caller, plan)).await,

@@ -1,5 +1,7 @@
 //! Plans a request's steps together, shows who gets what, and rejects a plan that goes against its own verb.
 
+use std::collections::BTreeSet;
+
 use featureops_core::access::grant;
 use featureops_evaluation::lint;
 use featureops_language::request::{Direction, Step, Verb};
@@ -212,6 +214,10 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
         Err(status) => return Ok(Declined::impossible(&status).response()),
     }
 
+    // The planner, the dry run and the review can each name the same consequence.
+    let mut said = BTreeSet::new();
+    response.notes.retain(|note| said.insert(note.clone()));
+
     // This is no part of the review, which is stored and would outlive the confirmation.
     if plan.steps.iter().any(timed::is_timed)
         && let Some(warning) = timed::clock_warning(&clock::current(&caller.host))
@@ -269,6 +275,7 @@ fn combine(mut responses: Vec<AskResponse>) -> AskResponse {
             );
 
             all.audiences.extend(plan.audiences);
+            all.removed_rules.extend(plan.removed_rules);
             all.diff += &plan.diff;
             all.runbook += &plan.runbook;
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use featureops_api::rpc::campaign_service_server::CampaignService as _;
 use featureops_api::rpc::change_service_server::ChangeService as _;
 use featureops_api::rpc::incident_service_server::IncidentService as _;
+use featureops_api::rpc::overview_service_server::OverviewService as _;
 use featureops_api::rpc::stale_flag_service_server::StaleFlagService as _;
 use featureops_automation::memory::embeddings;
 use featureops_core::usage::read;
@@ -28,6 +29,7 @@ use crate::ask::outcomes;
 use crate::services::campaign::Campaigns;
 use crate::services::change::Changes;
 use crate::services::incident::Incidents;
+use crate::services::overview::Overviews;
 use crate::services::stale::StaleFlags;
 
 pub const MAX_ITEMS: usize = 20;
@@ -101,6 +103,7 @@ pub async fn give(caller: &Caller, step: &Step, values: &Values) -> Result<AskRe
         Verb::Owners => owners(caller),
         Verb::Policy => vec![policy(caller)],
         Verb::Removal => removal(caller, &step.intent.flag).await?,
+        Verb::Approvals if step.value == "inbox" => Box::pin(inbox(caller)).await?,
         Verb::Approvals => approvals(caller, step).await?,
         Verb::Usage => usage(caller, &step.intent.flag),
         Verb::Unused => {
@@ -553,6 +556,36 @@ fn policy(caller: &Caller) -> String {
             "In {environment}, changes need no approval. One that asks for it can be approved by another person with the role approve."
         ),
     }
+}
+
+/// The items of the inbox that belong to the caller's environment.
+async fn inbox(caller: &Caller) -> Result<Vec<String>, Status> {
+    caller.may_call("OverviewService/GetInbox")?;
+    let service = Overviews(Arc::clone(&caller.host));
+    let reply = service.get_inbox(caller.request(v1::GetInboxRequest {}));
+    let inbox = reply.await?.into_inner();
+
+    let here: Vec<String> = inbox
+        .items
+        .iter()
+        .filter(|item| {
+            item.kind() == v1::inbox::item::Kind::History
+                || item.name.split('/').nth(1) == Some(caller.environment.as_str())
+        })
+        .map(|item| match item.detail.as_str() {
+            "" => item.summary.clone(),
+            detail => format!("{}: {detail}", item.summary),
+        })
+        .collect();
+    let whole = (inbox.total > here.len() as u64).then(|| {
+        let total = plural(inbox.total, "item");
+        format!("The whole inbox, with all environments, has {total}.")
+    });
+
+    let qualifier = format!(" in the inbox of {}", caller.environment);
+    let mut lines = counted("item", &qualifier, here);
+    lines.extend(whole);
+    Ok(lines)
 }
 
 pub async fn approvals(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {

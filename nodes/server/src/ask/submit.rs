@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use featureops_api::rpc::change_service_server::ChangeService as _;
 use featureops_core::access::grant;
-use featureops_core::{refusal, request};
+use featureops_core::{consequences, refusal, request};
 use featureops_proto::ErrorCode;
 use featureops_proto::log::Entry;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -19,6 +19,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::Caller;
 use crate::changes;
+use crate::consequences::kept_rules;
 use crate::services::change::Changes;
 
 fn is_trip(step: &AskStep) -> bool {
@@ -251,6 +252,7 @@ pub async fn apply(
             ..Default::default()
         };
 
+        consequences::foresee(kept_rules::of_plan(&caller.environment, plan));
         let stored = Changes(Arc::clone(&caller.host))
             .submit_change(caller.request(submit))
             .await?

@@ -132,7 +132,7 @@ impl Target {
 
         let is_whole = intent.action != Action::Rollout
             && intent.percent.is_none_or(|percent| percent == 100.0);
-        if flag.allocation.is_some() && !(turns_off && conditions.is_empty()) {
+        if flag.allocation.is_some() && !turns_off {
             return Err(format!(
                 "An experiment allocates the traffic of {key}. Stop it first, or say \"kill {key}\" in an emergency."
             ));
@@ -402,12 +402,6 @@ impl Target {
             ));
         }
 
-        let is_dropped = |rule: &Rule| {
-            !self.owns(rule) && flag.rules.iter().all(|kept_rule| kept_rule.id != rule.id)
-        };
-        if before.disabled && !flag.disabled && before.rules.iter().any(is_dropped) {
-            notes.push("The flag was off, so the rules that served other users are removed. To keep them, say \"turn it back on\" instead of applying this.".to_owned());
-        }
         if !flag.disabled && (!flag.forced.is_empty() || !flag.prerequisites.is_empty()) {
             notes.push("The flag's user overrides and prerequisites still apply.".to_owned());
         }

@@ -49,8 +49,8 @@ pub struct Order {
 pub struct Options {
     /// The cluster sends no webhook, and does not use the original one's history store.
     pub is_drill: bool,
-    /// A freeze holds automation until a person removes it.
-    pub holds_automation: bool,
+    /// Automation goes on at once. Otherwise a freeze holds it until a person removes that.
+    pub skips_hold: bool,
     /// Everything is checked, and nothing is written.
     pub is_dry_run: bool,
 }
@@ -116,10 +116,10 @@ pub async fn restore(
     }
     let now_ms = environment.clock.unix_ms();
     state.add_restore_gap(now_ms);
-    if options.holds_automation {
+    if !options.skips_hold {
         state.hold_automation(now_ms).map_err(|refusal| {
             format!(
-                "automation cannot be held: {}; nothing was written",
+                "automation cannot be held: {}; nothing was written. To restore without a hold, pass --hold=false",
                 refusal.message
             )
         })?;
@@ -226,7 +226,7 @@ fn judged(
         (None, None) => {
             return Err(named(
                 "it contains no unit key, which is needed to preserve assignments; pass the original \
-                 cluster's unit.key with --unit-key FILE, or create the backup with --with-unit-key"
+                 cluster's unit.key with --unit-key FILE"
                     .to_owned(),
             ));
         }

@@ -2,14 +2,14 @@
 
 use featureops_automation::campaigns::actor::price_bounds;
 use featureops_proto::internal::stages::{effective_stages, stages_option};
-use featureops_proto::log::ChangeCampaign;
 use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command;
+use featureops_proto::log::{ChangeCampaign, UpdateExperiment};
 use featureops_proto::v1::GuardSettings;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::{
     AutonomyLevel, Campaign, CampaignVariant, ExperimentConclusion, ExperimentGuard, Flag,
-    GuardRule, OnHarm, Rollout, Schedule, ValueType, schedule,
+    GuardRule, OnHarm, Rollout, Schedule, schedule,
 };
 use featureops_state::State;
 use featureops_state::store::Resource as _;
@@ -45,27 +45,16 @@ fn generated_variants(environment: &str, state: &State, campaign: &Campaign) -> 
     let original = flag.variants.get(flag.default_variant());
     let approves_each_round = campaign.autonomy() == AutonomyLevel::A4Bounded;
 
-    let (subject, is_held) = match price_bounds(campaign, original) {
+    let subject = match price_bounds(campaign, original) {
         Some(bounds) => {
             let [lowest, highest] =
                 bounds.map(|price| number_text((price * 100.0).round() / 100.0));
-            (
-                format!("generated prices from {lowest} to {highest}"),
-                false,
-            )
+            format!("generated prices from {lowest} to {highest}")
         }
-        // Only generated text waits, and a layout of numbers has none.
-        None if flag.r#type() == ValueType::Object
-            && !campaign.no_approval
-            && !approves_each_round =>
-        {
-            return "generated variants, which wait for approval only if they contain text"
-                .to_owned();
-        }
-        None => ("generated variants".to_owned(), !campaign.no_approval),
+        None => "generated variants".to_owned(),
     };
 
-    if is_held || approves_each_round {
+    if !campaign.no_approval || approves_each_round {
         format!("{subject} after approval")
     } else {
         format!("{subject} without further approval")
@@ -208,6 +197,21 @@ fn campaign_action(environment: &str, state: &State, change: &ChangeCampaign) ->
     }
 }
 
+fn edit_action(update: &UpdateExperiment) -> String {
+    let experiment = update.experiment.clone().unwrap_or_default();
+    let id = key(&experiment.name);
+    if !update.only_excluded_segments {
+        return format!("edit the experiment {id}");
+    }
+    match experiment.excluded_segments.as_slice() {
+        [] => format!("leave no segment out of the result of the experiment {id}"),
+        segments => format!(
+            "leave {} out of the result of the experiment {id}",
+            segments.join(", ")
+        ),
+    }
+}
+
 /// What a command does to an experiment, a holdout, a campaign or a metric.
 fn experiment_action(environment: &str, state: &State, command: &Command) -> Option<String> {
     Some(match command {
@@ -233,6 +237,7 @@ fn experiment_action(environment: &str, state: &State, command: &Command) -> Opt
             let goal = goal(environment, state, &metric.unwrap_or_default());
             format!("start the experiment {}{autonomy}{goal}", key(&start.name))
         }
+        Command::UpdateExperiment(update) => edit_action(update),
         Command::PauseExperiment(pause) => format!("pause the experiment {}", key(&pause.name)),
         Command::StopExperiment(stop) => match &stop.serve {
             Some(variant) => format!(

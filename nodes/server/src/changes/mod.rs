@@ -5,6 +5,7 @@ mod buckets;
 mod evidence;
 mod expand;
 pub mod file;
+mod guardrails;
 pub mod merges;
 mod moved_end;
 pub mod operation;
@@ -35,6 +36,7 @@ use featureops_proto::v1::{
 use featureops_proto::{timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::changes::MAX_OPERATIONS;
+use featureops_state::consequences::{Finding, Findings};
 use featureops_text::format::{capitalized, key_of};
 use prost::Message as _;
 use prost_types::Timestamp;
@@ -318,6 +320,8 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
         && given.operations.is_empty()
         && caller.may_call("FlagService/SetFlag").is_err();
 
+    operation::count_evaluations(caller, &given.operations).await;
+
     // Before the handlers read, so that whatever changes in between makes the record outdated.
     let state = caller.host.replica.copy();
     merges::merge_segments(&state, &mut given.operations)?;
@@ -333,11 +337,12 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
         "change.apply_time",
     )?;
 
+    let expanded = guardrails::after_metrics(caller, &state, expand(caller, &state, &given)?);
     for Expanded {
         operation,
         intent,
         end,
-    } in &merges::with_bases_of_ends(expand(caller, &state, &given)?)
+    } in &merges::with_bases_of_ends(expanded)
     {
         let mut step = authorize(caller, operation, &given.operations)?;
 
@@ -427,10 +432,11 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
     let request = featureops_core::definition::change(given);
     let unknown = crate::consequences::review::unknown_names(caller, &record).await;
     let owned = caller.clone();
-    let (mut record, drafts) = caller
+    let (mut record, drafts, to_confirm) = caller
         .host
         .beside(move || reviewed(&owned, &state, record, request, unknown))
         .await??;
+    featureops_core::consequences::foresee(to_confirm);
 
     if let Some(review) = record
         .request
@@ -543,6 +549,7 @@ fn rehearsed(
         .collect();
     let mut after = before.clone();
     for command in &commands {
+        featureops_core::directions::check(&after, command)?;
         after
             .rehearse_step(&caller.principal, command)
             .map_err(|refused| refusal::refused(&refused))?;
@@ -555,8 +562,8 @@ fn reviewed(
     before: &State,
     mut record: ChangeRecord,
     mut request: ChangeRequest,
-    unknown: featureops_state::consequences::Findings,
-) -> Result<(ChangeRecord, Vec<Flag>), Status> {
+    unknown: Findings,
+) -> Result<(ChangeRecord, Vec<Flag>, Vec<Finding>), Status> {
     let (after, commands) = rehearsed(caller, before, &record.steps)?;
     let no_effect = file::has_no_effect(&request.operations, before, &after, &caller.environment);
     file::complete(caller, &mut request, &after, record.encoded_len())?;
@@ -586,12 +593,7 @@ fn reviewed(
             .iter()
             .any(|command| before.needs_approval_for(&caller.principal, command));
 
-    let unsaved: Vec<Schedule> = record
-        .steps
-        .iter()
-        .filter_map(|step| step.schedule.clone())
-        .collect();
-
+    let unsaved = timeline::unsaved_of(&record);
     let (ends, starts): (Vec<_>, Vec<_>) =
         unsaved.iter().partition(|schedule| schedule.time.is_some());
 
@@ -680,14 +682,10 @@ fn reviewed(
     }
 
     request.review = Some(review);
-    crate::consequences::review::add(caller, before, &after, &record, unknown, &mut request);
-    Ok((
-        ChangeRecord {
-            request: Some(request),
-            ..record
-        },
-        drafts,
-    ))
+    let to_confirm =
+        crate::consequences::review::add(caller, before, &after, &record, unknown, &mut request);
+    record.request = Some(request);
+    Ok((record, drafts, to_confirm))
 }
 
 /// Remembers what the changed flags and their segments look like now. The request is outdated once one of them changes.

@@ -17,6 +17,7 @@ use featureops_api::rpc::segment_service_server::SegmentService as _;
 use featureops_api::rpc::summary_service_server::SummaryService as _;
 use featureops_cluster::environment::BoxFuture;
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{AskStep, ChangeCampaignRequest};
 use tonic::Status;
 
@@ -60,6 +61,23 @@ pub fn ignored_dry_runs(steps: &[AskStep]) -> Vec<String> {
             )
         })
         .collect()
+}
+
+/// Brings the counts of evaluations up to date before steps that can archive a flag are tried.
+pub async fn count_evaluations(caller: &Caller, steps: &[AskStep]) {
+    let may_archive = |step: &AskStep| match &step.request {
+        Some(Operation::ArchiveFlag(_)) => true,
+        Some(Operation::ImportFlags(import)) => import.prune || !import.archived.is_empty(),
+        Some(Operation::PromoteFlags(promote)) => promote.prune,
+        Some(Operation::CreateSchedule(create)) => {
+            let mut created = create.schedule.iter();
+            created.any(|schedule| matches!(schedule.action, Some(Action::Archive(_))))
+        }
+        _ => false,
+    };
+    if steps.iter().any(may_archive) {
+        Box::pin(featureops_core::usage::flush(&caller.host)).await;
+    }
 }
 
 macro_rules! operations {

@@ -1,5 +1,6 @@
 //! The rollout that would carry out an assessed draft, and what to expect of it.
 
+use featureops_core::directions;
 use featureops_evaluation::lint::{Serving, audiences, opposite};
 use featureops_guard::gate::outlook::{Outlook, Usual, predict};
 use featureops_guard::{ALL_TRAFFIC, Bin};
@@ -20,6 +21,7 @@ use featureops_state::State;
 use featureops_state::telemetry::{Histogram, TOTALS};
 use featureops_text::format::{key_of, shell_word};
 use featureops_text::rule::describe_clause;
+use tonic::Status;
 
 use super::rollout::{stages, start_command};
 
@@ -327,15 +329,19 @@ pub fn advise(
 
     // Without telemetry or guardrails, only a rollout by time can start.
     given.by_time = given.guardrails.is_empty() && start_command(state, &given).is_err();
-    let mut rollout = match start_command(state, &given) {
-        Ok(Command::StartRollout(start)) => start.rollout.unwrap_or_default(),
-        Ok(_) => return,
-        Err(status) => {
-            return assessment
-                .notes
-                .push(format!("A rollout cannot start now: {}.", status.message()));
-        }
+    let obstacle = |status: Status| format!("A rollout cannot start now: {}.", status.message());
+    let command = match start_command(state, &given) {
+        Ok(command) => command,
+        Err(status) => return assessment.notes.push(obstacle(status)),
     };
+
+    // The estimate is useful without a direction too.
+    let undirected = directions::check(state, &command).err();
+    assessment.notes.extend(undirected.map(obstacle));
+    let Command::StartRollout(start) = command else {
+        return;
+    };
+    let mut rollout = start.rollout.unwrap_or_default();
 
     rollout.guardrails.extend(
         state

@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::targeting::intent::uncopied_end;
 use featureops_core::targeting::share::serves;
-use featureops_core::usage::read;
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{off_variant, on_variant};
 use featureops_proto::internal::words::ChangeKind;
@@ -13,7 +11,7 @@ use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::{
-    AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, Guard, OnHarm, Rule,
+    AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, Guard, Rule,
 };
 use featureops_state::store::Resource as _;
 use featureops_state::store::parse_record_name;
@@ -26,6 +24,7 @@ use featureops_text::words;
 use super::action::{action, guardrails, segment_of};
 use super::buckets::added_share;
 use crate::caller::Caller;
+use crate::consequences::kept_rules::{self, Origin};
 
 const CONTEXT_LINES: usize = 2;
 /// Leaves room in a warning for the number of the others.
@@ -33,7 +32,6 @@ const MAX_SEGMENT_USERS: usize = 20;
 /// Bounds a review, which is stored. What is left out is counted in a warning.
 pub const MAX_FLAGS: usize = 200;
 const MAX_TEXT_BYTES: usize = 256 << 10;
-const USAGE_DAYS: i64 = 7;
 
 /// The keys of the flags that the steps name, and of those that an import changes.
 pub fn changed_flags(
@@ -122,7 +120,7 @@ pub fn of(
 
         if let Some(end) = &end {
             add_audiences(&mut review, key, &old, end, apply_ms);
-            add_rollout_warnings(&mut review, environment, before, after, end);
+            add_rollout_warnings(&mut review, environment, after, end);
         } else if old.trip.is_some() && new.trip.is_some() {
             let [old, new] = [&old, &new].map(|flag| Flag {
                 trip: None,
@@ -143,8 +141,7 @@ pub fn of(
         }
 
         review.warnings.extend(late_exclusions(&old, &new));
-        let warnings = side_effects(&old, &new, change, &mut review.hints);
-        review.warnings.extend(warnings);
+        review.warnings.extend(side_effects(&old, &new, change));
         let lost = lost_audiences(environment, before, &old, &new);
         add_hinted(&mut review, lost);
         add_hinted(&mut review, unreached_outsiders(&new, change));
@@ -161,9 +158,7 @@ pub fn of(
                 .flat_map(|command| left_behind(environment, before, command, &new)),
         );
 
-        review
-            .warnings
-            .extend(conflicts(environment, before, &old, &new, change));
+        review.warnings.extend(kill_switch_note(&old, &new, change));
     }
 
     if shown < change.flags.len() {
@@ -373,13 +368,7 @@ pub fn lacking_approver(
 }
 
 /// What keeps a new rollout from reaching its whole audience, or from protecting it.
-fn add_rollout_warnings(
-    review: &mut ChangeReview,
-    environment: &str,
-    before: &State,
-    state: &State,
-    flag: &Flag,
-) {
+fn add_rollout_warnings(review: &mut ChangeReview, environment: &str, state: &State, flag: &Flag) {
     let key = key_of(&flag.name);
     let rollout = state.rollout(environment, key).unwrap_or_default();
     let plan = state.guard_plan(environment, key).unwrap_or_default();
@@ -407,30 +396,6 @@ fn add_rollout_warnings(
         warnings.push(format!(
             "{key}: its protection level is below Guarded, so its guardrails cannot roll it back by themselves."
         ));
-    }
-
-    let is_served = before
-        .flag(environment, key)
-        .is_some_and(|old_flag| !old_flag.disabled);
-    let mut lost = before
-        .guard_plan(environment, key)
-        .filter(|_| is_served)
-        .map(|guard_plan| before.guard_shape(&guard_plan).served)
-        .unwrap_or_default();
-
-    lost.retain(|variant| variant != flag.safe_variant());
-    if !(plan.rules.is_empty() || lost.is_empty())
-        && rollout.course.is_some()
-        && rollout.on_harm() != OnHarm::Undo
-    {
-        warnings.push(format!(
-            "{key}: a rollback would give everyone {}, also the users who get {} now. It can be set to undo only this rollout instead.",
-            flag.safe_variant(),
-            lost.join(" or ")
-        ));
-        review
-            .hints
-            .push("With --on-harm undo, a rollback undoes only this rollout.".to_owned());
     }
 
     review.warnings.append(&mut warnings);
@@ -466,44 +431,10 @@ fn lost_audiences(
 }
 
 /// What an edit does that its audiences do not show.
-fn side_effects(
-    old: &Flag,
-    new: &Flag,
-    change: &ChangeRequest,
-    hints: &mut Vec<String>,
-) -> Vec<String> {
+fn side_effects(old: &Flag, new: &Flag, change: &ChangeRequest) -> Vec<String> {
     let key = key_of(&new.name);
-    let is_copy = change
-        .operations
-        .iter()
-        .any(|step| matches!(step.request, Some(Operation::PromoteFlags(_))));
-    // A release may give a dropped rule's id to another audience. A copy updates the rule with that id or audience.
-    let succeeds = |rule: &Rule, new_rule: &Rule| {
-        let has_id = new_rule.id == rule.id;
-        let has_audience = new_rule.conditions == rule.conditions;
-        if is_copy {
-            has_id || has_audience
-        } else {
-            has_id && has_audience
-        }
-    };
-    let is_dropped = |rule: &&Rule| {
-        old.disabled && !new.disabled && !new.rules.iter().any(|new_rule| succeeds(rule, new_rule))
-    };
-
-    let dropped: Vec<&Rule> = old.rules.iter().filter(is_dropped).collect();
-    let mut warnings = Vec::new();
-    if !dropped.is_empty() {
-        let named = Cut::new(&dropped, 5).map(|rule| words::rule(rule));
-        warnings.push(format!(
-            "{key} is off, and this removes {} that it kept: {}. To keep the rules, first turn the flag on as it was.",
-            plural(dropped.len() as u64, "rule"),
-            named.joined("; ")
-        ));
-        hints.push(format!(
-            "To keep the rules, turn the flag on first, with 'flag on {key} --restore'."
-        ));
-    }
+    let removed = kept_rules::removed(old, new, Origin::of(change));
+    let mut warnings = Vec::from_iter(removed.as_ref().map(kept_rules::sentence));
 
     let [had, has] = [old, new].map(|flag| {
         BTreeMap::from_iter(flag.rules.iter().filter_map(|rule| match &rule.serve {
@@ -626,7 +557,7 @@ fn inverse_prerequisites<'a>(
     })
 }
 
-/// What a promotion does not copy: segments that the two environments define differently, and the ends of timed changes.
+/// What a promotion does not copy: segments that the two environments define differently.
 fn left_behind(environment: &str, state: &State, command: &Command, flag: &Flag) -> Vec<String> {
     let Command::ImportFlags(import) = command else {
         return Vec::new();
@@ -639,7 +570,6 @@ fn left_behind(environment: &str, state: &State, command: &Command, flag: &Flag)
         && !from.is_empty();
 
     let keys = state.segments_asked(from, is_promoted.then_some(flag));
-    let pending = state.pending_schedules(from, key_of(&flag.name));
     let is_copied = |key: &String| {
         import
             .segments
@@ -654,7 +584,6 @@ fn left_behind(environment: &str, state: &State, command: &Command, flag: &Flag)
         .map(|key| {
             format!("The segment {key} has other users in {environment} than in {from}, and is not copied.")
         })
-        .chain(pending.iter().filter(|_| is_promoted).filter_map(|schedule| uncopied_end(schedule, from)))
         .collect()
 }
 
@@ -820,23 +749,8 @@ fn lints(
         .filter(move |finding| !old.contains(finding))
 }
 
-/// What the flag's state and usage mean for the change.
-fn conflicts(
-    environment: &str,
-    state: &State,
-    old: &Flag,
-    new: &Flag,
-    change: &ChangeRequest,
-) -> Vec<String> {
-    let key = key_of(&new.name);
-    let mut warnings = Vec::new();
-    if new.archived && !old.archived {
-        let usage = read::flag_usage(state, environment, key, USAGE_DAYS).evaluations;
-        warnings.extend((usage > 0).then(|| {
-            format!("{key} was evaluated {} in the last {USAGE_DAYS} days. Those clients will get the default in their code.", plural(usage, "time"))
-        }));
-    }
-
+/// What the flag's kill switch means for the change.
+fn kill_switch_note(old: &Flag, new: &Flag, change: &ChangeRequest) -> Option<String> {
     // Turning on what is on changes nothing, but its author must still learn of a trip.
     let is_switched = change.operations.iter().any(
         |step| matches!(&step.request, Some(Operation::EditFlag(edit)) if edit.name == new.name),
@@ -848,14 +762,11 @@ fn conflicts(
         && !new.archived
         && !new.disabled
     {
-        return warnings;
+        return None;
     }
 
-    warnings.extend(
-        new.trip
-            .as_ref()
-            .map(|_| format!("{key} is stopped by the kill switch or a rollback, so everyone keeps its safe variant until it is resumed. The shares apply from then on.")),
-    );
-
-    warnings
+    let key = key_of(&new.name);
+    new.trip.as_ref().map(|_| {
+        format!("{key} is stopped by the kill switch or a rollback, so everyone keeps its safe variant until it is resumed. The shares apply from then on.")
+    })
 }

@@ -18,13 +18,15 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::rollout::Stage;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
-    Condition, Flag, Guard, GuardRule, Rollout, Rule, Schedule, WeightedVariant, schedule,
+    Condition, Flag, Guard, GuardRule, OnHarm, Rollout, Rule, Schedule, WeightedVariant, schedule,
 };
 use featureops_proto::{Collection, Name};
 use featureops_state::guards::shares;
 use featureops_state::{State, rollouts};
 use featureops_text::format::share_text;
 use tonic::Status;
+
+use crate::services::guardrail::pinned;
 
 /// The telemetry periods of a stage, and of one that only time can vouch for: the last, or any without guardrails.
 const STAGE_PERIODS: (i64, i64) = (15, 60);
@@ -64,17 +66,7 @@ fn guardrails(
     flag: &str,
     given: &Rollout,
 ) -> Result<(Vec<GuardRule>, bool), Status> {
-    let chosen = state
-        .pinned_guard(
-            environment,
-            "",
-            Guard {
-                rules: given.guardrails.clone(),
-                ..Guard::default()
-            },
-        )
-        .rules;
-
+    let chosen = pinned(state, environment, given.guardrails.clone());
     let wants_defaults = !(given.by_time || given.no_default_guardrails);
     let mut defaults = if wants_defaults {
         defaults::effective(state, environment)
@@ -159,6 +151,14 @@ fn wanted_stages(state: &State, environment: &str, given: &Rollout) -> Vec<Stage
     } else {
         given.stages.clone()
     }
+}
+
+/// What a rollback does. It is always written out, because a stored 0 means the kill switch.
+fn on_harm(state: &State, environment: &str, given: &Rollout) -> i32 {
+    [given.on_harm, state.guard_settings(environment).on_harm]
+        .into_iter()
+        .find(|chosen| *chosen != 0)
+        .unwrap_or_else(|| OnHarm::Undo.into())
 }
 
 /// The stages above the present share, with their times.
@@ -363,11 +363,7 @@ fn complete(
         attribute: split.attribute.clone(),
         by_time: given.by_time,
         no_default_guardrails: given.no_default_guardrails,
-        on_harm: if given.on_harm == 0 {
-            state.guard_settings(environment).on_harm
-        } else {
-            given.on_harm
-        },
+        on_harm: on_harm(state, environment, given),
         deadline_seconds: given.deadline_seconds,
         rule: id,
         start_basis_points: present,

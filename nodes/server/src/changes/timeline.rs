@@ -15,6 +15,7 @@ use featureops_text::internal::cut::Cut;
 use featureops_text::words;
 
 use super::evidence::note_left_out;
+use crate::consequences::kept_rules::{self, Origin};
 
 const MAX_AUDIENCES: usize = 20;
 const MAX_VALUES: usize = 3;
@@ -188,6 +189,14 @@ fn warning(
             .then(|| format!("{step} will change nothing, because another change serves the same users. Check the timeline."));
     };
 
+    let loses_rules =
+        |of: &Step| kept_rules::removed(&of.before, &of.after, Origin::Edit).is_some();
+    if is_launch(intent) && loses_rules(new) && !loses_rules(old) {
+        return Some(format!(
+            "{step} will then remove rules that the flag keeps while it is off. Amend or cancel it to prevent that."
+        ));
+    }
+
     let requests = change
         .operations
         .iter()
@@ -277,6 +286,78 @@ pub fn add_to(
     note_left_out(review, "timeline", &left_out);
 }
 
+/// Puts a change's starts and ends into a flag's timeline, in place of those of its earlier version.
+fn add_unsaved(
+    timeline: &mut Timeline,
+    environment: &str,
+    before: &State,
+    change: &ChangeRequest,
+    unsaved: &[Schedule],
+) {
+    let key = key_of(&timeline.flag.name).to_owned();
+    let is_immediate = change.apply_time.is_none();
+    let replaced = before
+        .stored::<ChangeRecord>(environment, key_of(&change.name))
+        .map(|stored| stored.value.schedules)
+        .unwrap_or_default();
+
+    let rehearsed_end = super::expand::rehearsed_end_id(before, &key);
+    timeline.pending.retain(|schedule| {
+        !replaced.contains(&schedule.name) && key_of(&schedule.name) != rehearsed_end
+    });
+    for (index, schedule) in unsaved
+        .iter()
+        .enumerate()
+        .filter(|(_, schedule)| schedule.flag == key)
+    {
+        // An end is known by its name.
+        let name = match schedule.time {
+            Some(_) => format!("{UNSAVED}{environment}/schedules/change-0-{index}-end"),
+            None => format!("{UNSAVED}{index}"),
+        };
+        let mut schedule = Schedule {
+            name,
+            time: schedule.time.or(change.apply_time),
+            ..schedule.clone()
+        };
+
+        if let Some(end) = schedule
+            .intent
+            .as_mut()
+            .filter(|intent| intent.is_end && !is_immediate)
+        {
+            end.flag_version = 0;
+        }
+
+        timeline.add(schedule);
+    }
+}
+
+/// What a change with a time does to a flag then, after the schedules that come before it.
+pub fn start_of(
+    environment: &str,
+    before: &State,
+    change: &ChangeRequest,
+    record: &ChangeRecord,
+    key: &str,
+) -> Option<Step> {
+    let mut timeline = Timeline::of(before, environment, key)?;
+    add_unsaved(
+        &mut timeline,
+        environment,
+        before,
+        change,
+        &unsaved_of(record),
+    );
+    timeline.find(|step| step.schedule.name.starts_with(UNSAVED))
+}
+
+/// The starts and ends that a change will schedule.
+pub fn unsaved_of(record: &ChangeRecord) -> Vec<Schedule> {
+    let steps = record.steps.iter();
+    steps.filter_map(|step| step.schedule.clone()).collect()
+}
+
 /// Returns the flags for whose timelines the review has no room.
 fn add_steps<'c>(
     review: &mut ChangeReview,
@@ -286,11 +367,6 @@ fn add_steps<'c>(
     change: &'c ChangeRequest,
     unsaved: &[Schedule],
 ) -> Vec<&'c str> {
-    let replaced = before
-        .stored::<ChangeRecord>(environment, key_of(&change.name))
-        .map(|stored| stored.value.schedules)
-        .unwrap_or_default();
-
     let is_immediate = change.apply_time.is_none();
     let mut shown = 0;
     let mut left_out = Vec::new();
@@ -304,37 +380,7 @@ fn add_steps<'c>(
         else {
             continue;
         };
-
-        let rehearsed_end = super::expand::rehearsed_end_id(before, key);
-        timeline.pending.retain(|schedule| {
-            !replaced.contains(&schedule.name) && key_of(&schedule.name) != rehearsed_end
-        });
-        for (index, schedule) in unsaved
-            .iter()
-            .enumerate()
-            .filter(|(_, schedule)| schedule.flag == *key)
-        {
-            // An end is known by its name.
-            let name = match schedule.time {
-                Some(_) => format!("{UNSAVED}{environment}/schedules/change-0-{index}-end"),
-                None => format!("{UNSAVED}{index}"),
-            };
-            let mut schedule = Schedule {
-                name,
-                time: schedule.time.or(change.apply_time),
-                ..schedule.clone()
-            };
-
-            if let Some(end) = schedule
-                .intent
-                .as_mut()
-                .filter(|intent| intent.is_end && !is_immediate)
-            {
-                end.flag_version = 0;
-            }
-
-            timeline.add(schedule);
-        }
+        add_unsaved(&mut timeline, environment, before, change, unsaved);
 
         let steps: Vec<Step> = timeline.collect();
         let without: Vec<Step> = Timeline::of(before, environment, key)
@@ -382,12 +428,7 @@ pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, reco
             .is_some_and(|schedule| schedule.finish_time.is_none())
     };
 
-    let unsaved: Vec<Schedule> = record
-        .steps
-        .iter()
-        .filter_map(|step| step.schedule.clone())
-        .collect();
-
+    let unsaved = unsaved_of(record);
     let mut today = ChangeReview::default();
     let left_out = if change.apply_time.is_some() && !unsaved.is_empty() {
         add_steps(&mut today, environment, state, state, change, &unsaved)

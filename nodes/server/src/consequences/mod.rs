@@ -1,5 +1,6 @@
 //! Turns what a write disturbs into the API's messages, and adds them to the response of every write.
 
+pub mod kept_rules;
 pub mod review;
 mod words;
 
@@ -92,7 +93,7 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
             message.names = vec![rule.clone()];
         }
         Kind::ExperimentRestarted { users } => message.enrolled_users = *users,
-        Kind::EnrolledUsersMoved { by, users } => {
+        Kind::EnrolledUsersMoved { by, users, .. } => {
             let (cause, id) = cause(by);
             cause.clone_into(&mut message.cause);
             message.names = Vec::from_iter(id.cloned());
@@ -123,6 +124,7 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
             "proposal".clone_into(&mut message.cause);
             message.names = vec![decision.to_string()];
         }
+        Kind::LeftBehind { cause, .. } => (*cause).clone_into(&mut message.cause),
         Kind::HiddenFromClients => "clients".clone_into(&mut message.cause),
         Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
         Kind::ScheduleAhead { schedule, flag, .. } => {
@@ -137,9 +139,15 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
         Kind::RolloutRecounts
         | Kind::GuardrailsDisarmed
         | Kind::GuardrailPauseEnded
-        | Kind::ExperimentSwitchedOff
+        | Kind::ExperimentReopened
+        | Kind::ExperimentSwitchedOff { .. }
         | Kind::TargetingRemoved { .. }
+        | Kind::KeptRulesRemoved { .. }
         | Kind::ScheduleReleased { .. }
+        | Kind::FlagInUse { .. }
+        | Kind::ResultsRemoved { .. }
+        | Kind::EnvironmentInUse { .. }
+        | Kind::TokenWidened { .. }
         | Kind::Ended(_) => {}
     }
     message
@@ -193,14 +201,15 @@ const fn code(kind: &Kind) -> Code {
         Kind::GuardrailsDisarmed => Code::GuardrailsDisarmed,
         Kind::GuardrailPauseEnded | Kind::RollbackDropped { .. } => Code::GuardrailPauseEnded,
         Kind::SafeVariantLost { .. } => Code::SafeVariantLost,
-        Kind::ExperimentRestarted { .. } => Code::ExperimentRestarted,
+        Kind::ExperimentRestarted { .. } | Kind::ExperimentReopened => Code::ExperimentRestarted,
         Kind::ExperimentValueChanged { .. } => Code::ExperimentValueChanged,
         Kind::ExperimentAudienceLost { .. } => Code::ExperimentAudienceLost,
-        Kind::ExperimentSwitchedOff => Code::ExperimentSwitchedOff,
+        Kind::ExperimentSwitchedOff { .. } => Code::ExperimentSwitchedOff,
         Kind::ExperimentHistoryLost { .. } => Code::ExperimentMetricsLost,
         Kind::EnrolledUsersMoved { .. } => Code::EnrolledUsersMoved,
         Kind::HoldoutReleased { .. } => Code::HoldoutReleased,
         Kind::TargetingRemoved { .. } => Code::TargetingRemoved,
+        Kind::KeptRulesRemoved { .. } => Code::KeptRulesRemoved,
         Kind::SplitRedrawn { .. } => Code::SplitRedrawn,
         Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
         Kind::UnknownName { .. } => Code::UnknownName,
@@ -215,6 +224,11 @@ const fn code(kind: &Kind) -> Code {
         Kind::ExclusionKept { .. } => Code::ExclusionKept,
         Kind::ExcludedVariantTested { .. } => Code::ExcludedVariantTested,
         Kind::RepeatsLoss { .. } => Code::RepeatsLoss,
+        Kind::FlagInUse { .. } => Code::FlagInUse,
+        Kind::EnvironmentInUse { .. } => Code::EnvironmentInUse,
+        Kind::LeftBehind { .. } => Code::LeftBehind,
+        Kind::ResultsRemoved { .. } => Code::ResultsRemoved,
+        Kind::TokenWidened { .. } => Code::TokenWidened,
         Kind::Ended(standing) => match standing.subject {
             Subject::Experiment => Code::ExperimentEnded,
             Subject::Campaign => Code::CampaignEnded,

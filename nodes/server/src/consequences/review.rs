@@ -8,7 +8,7 @@ use featureops_proto::log::{ChangeRecord, Entry};
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{ChangeRequest, ChangeReview, Consequences};
 use featureops_state::State;
-use featureops_state::consequences::{Finding, Findings, Kind};
+use featureops_state::consequences::{Finding, Findings, Kind, Purposes};
 use featureops_state::standing::Subject;
 use featureops_text::internal::consequences::warnings;
 use prost::Message as _;
@@ -24,6 +24,8 @@ pub async fn unknown_names(caller: &Caller, record: &ChangeRecord) -> Findings {
 }
 
 /// Adds what a change disturbs to its review, and its `unknown` names. `after` is the state that its steps leave if they apply now.
+///
+/// Returns the findings that its submission must confirm, and that a dry run of the submission would not show.
 pub fn add(
     caller: &Caller,
     before: &State,
@@ -31,12 +33,15 @@ pub fn add(
     record: &ChangeRecord,
     unknown: Findings,
     change: &mut ChangeRequest,
-) {
+) -> Vec<Finding> {
     let commands = commands(record);
     let watch = before.watch(&commands);
     let mut findings = after.findings(&watch);
     ViableSchedules::of(before, &commands).add_failures(after, &mut findings);
     findings.items.extend(losses::of_commands(after, &commands));
+    let of_kept_rules =
+        super::kept_rules::of_change(&caller.environment, before, after, record, change);
+    findings.items.splice(..0, of_kept_rules.clone());
     findings
         .items
         .retain(|finding| finding.subject != change.name);
@@ -58,12 +63,25 @@ pub fn add(
             .sort_by_key(|finding| !finding.kind.is_destructive());
     }
 
+    // A request that waits for approval disturbs nothing yet.
+    let mut to_confirm = of_kept_rules;
+    if change.needs_approval {
+        let purposes = Purposes::of_change(before, &record.steps, &change.operations);
+        let items = findings.items.iter();
+        to_confirm.extend(
+            items
+                .filter(|finding| purposes.need_confirmation(finding))
+                .cloned(),
+        );
+    }
+
     let mut findings = visible(findings, caller.grant());
     consequences::add(&mut findings, unknown);
     findings.cut(MAX_FINDINGS);
     if let Some(review) = &mut change.review {
         set(review, super::message(after, &findings));
     }
+    to_confirm
 }
 
 fn commands(record: &ChangeRecord) -> Vec<Command> {

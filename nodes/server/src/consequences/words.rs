@@ -6,7 +6,7 @@ use featureops_proto::internal::PRODUCTION;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
 use featureops_state::State;
-use featureops_state::consequences::{Dependent, Finding, Kind, Mover, NameKind};
+use featureops_state::consequences::{Dependent, Finding, Kind, Mover, NameKind, USAGE_DAYS};
 use featureops_state::standing::{Barrier, Progress, Reason, Standing, Subject};
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::consequences::{unknown_environment, with_nearest};
@@ -102,27 +102,22 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::GuardrailPauseEnded => format!(
             "A guardrail has paused traffic increases of {flag}. This ends the pause, and discards the evidence for it."
         ),
-        Kind::SafeVariantLost {
-            variant: Some(variant),
-        } => format!(
-            "'{variant}' is under test, and this makes it the safe variant of {flag}. A guardrail's rollback or the kill switch would then serve it to everyone."
-        ),
-        Kind::SafeVariantLost { variant: None } => format!(
-            "{flag} is being released, and this removes the safe variant that a guardrail's rollback or the kill switch would serve."
-        ),
-        Kind::ExperimentRestarted { .. } => {
+        Kind::SafeVariantLost { variant } => lost_safe_variant(flag, variant.as_deref()),
+        Kind::ExperimentRestarted { .. } | Kind::ExperimentReopened => {
             format!("This starts a new phase of experiment {id}. {NEW_PHASE}")
         }
         Kind::ExperimentValueChanged { variant } => format!(
             "This changes the value of '{variant}' during an experiment, which blocks its recommendation for good. Stop {id} and start a new one."
         ),
         Kind::ExperimentAudienceLost { rule } => lost_audience(flag, id, rule),
-        Kind::ExperimentSwitchedOff => switched_off(flag, id),
+        Kind::ExperimentSwitchedOff { dilutes } => switched_off(flag, id, *dilutes),
         Kind::ExperimentHistoryLost {
             metrics,
             excluded_segments,
         } => lost_history(finding, &named(metrics), excluded_segments),
-        Kind::EnrolledUsersMoved { by, users } => moved_users(finding, by, *users),
+        Kind::EnrolledUsersMoved { by, users, dilutes } => {
+            moved_users(finding, by, *users, *dilutes)
+        }
         Kind::HoldoutReleased {
             holdout, variant, ..
         } => format!(
@@ -131,6 +126,7 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::TargetingRemoved { .. } => {
             "This removes all of the flag's JsonLogic targeting.".to_owned()
         }
+        Kind::KeptRulesRemoved { .. } => super::kept_rules::sentence(finding),
         Kind::SplitRedrawn { rule } => format!(
             "The rule {rule} of {flag} splits users in another way now, so other users get its variants."
         ),
@@ -142,14 +138,10 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
             moment_text(Some(&timestamp(*time_ms))),
             why.trim_end_matches('.')
         ),
-        Kind::RepeatsLoss { experiment, metric } => format!(
-            "The hypothesis of {id} repeats that of the past experiment \"{experiment}\", which made {} worse.",
-            if metric.is_empty() {
-                "its metric".to_owned()
-            } else {
-                name(metric)
-            }
-        ),
+        Kind::RepeatsLoss { experiment, metric } => {
+            let metric = (!metric.is_empty()).then(|| name(metric));
+            repeated_loss(id, experiment, metric.as_deref())
+        }
         Kind::ScheduleReleased { time_ms } => released_schedule(flag, id, *time_ms),
         Kind::ScheduleAhead {
             schedule,
@@ -166,9 +158,46 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         } => format!(
             "'{variant}' was excluded from experiment {experiment}, and {id} gives it to users again. To leave it out, name only the variants to test."
         ),
+        Kind::TokenWidened { reach, .. } => format!("This widens the scope of {id} to {reach}."),
+        Kind::FlagInUse { evaluations } => flag_in_use(flag, *evaluations),
+        Kind::EnvironmentInUse { requests, tokens } => environment_in_use(id, *requests, *tokens),
+        Kind::LeftBehind { sentence, .. } | Kind::ResultsRemoved { sentence } => sentence.clone(),
         Kind::Ended(standing) => ended(standing),
         Kind::Worse(standing, reason) => worse(standing, reason),
     }
+}
+
+fn lost_safe_variant(flag: &str, variant: Option<&str>) -> String {
+    match variant {
+        Some(variant) => format!(
+            "'{variant}' is under test, and this makes it the safe variant of {flag}. A guardrail's rollback or the kill switch would then serve it to everyone."
+        ),
+        None => format!(
+            "{flag} is being released, and this removes the safe variant that a guardrail's rollback or the kill switch would serve."
+        ),
+    }
+}
+
+fn repeated_loss(id: &str, experiment: &str, metric: Option<&str>) -> String {
+    format!(
+        "The hypothesis of {id} repeats that of the past experiment \"{experiment}\", which made {} worse.",
+        metric.unwrap_or("its metric")
+    )
+}
+
+fn flag_in_use(flag: &str, evaluations: u64) -> String {
+    format!(
+        "{flag} was evaluated {} in the last {USAGE_DAYS} days. Those clients will get the default in their code.",
+        plural(evaluations, "time")
+    )
+}
+
+fn environment_in_use(id: &str, requests: u64, tokens: u32) -> String {
+    format!(
+        "{id} is in use, with {} in the last day and {}. Applications will get their fallback values, and its segments cannot be restored.",
+        plural(requests, "request"),
+        plural(tokens.into(), "application token")
+    )
 }
 
 fn new_rollout_value(flag: &str, variant: &str, restarts_stage: bool) -> String {
@@ -281,6 +310,19 @@ pub fn hint(finding: &Finding) -> String {
         Kind::HoldoutReleased { flag_version, .. } => {
             format!("To undo it: {}", revert(finding, *flag_version))
         }
+        Kind::KeptRulesRemoved {
+            is_off_later: true, ..
+        } => "Do that with --restore and --at.".to_owned(),
+        Kind::KeptRulesRemoved { .. } => {
+            let restore = format!("featureops flag on {} --restore", finding.flag);
+            format!(
+                "To keep them, first run: {}",
+                in_environment(finding, restore)
+            )
+        }
+        Kind::ResultsRemoved { .. } => {
+            "To keep both sheets, give each its own --source.".to_owned()
+        }
         Kind::TargetingRemoved { flag_version } => {
             format!("To get it back: {}", revert(finding, *flag_version))
         }
@@ -348,9 +390,14 @@ fn lost_history(finding: &Finding, metrics: &[String], excluded: &[String]) -> S
     )
 }
 
-fn switched_off(flag: &str, experiment: &str) -> String {
+fn switched_off(flag: &str, experiment: &str, dilutes: bool) -> String {
+    if dilutes {
+        return format!(
+            "{flag} is in an experiment. Its users lose their variants but still count for them, which dilutes the result; consider stopping {experiment}."
+        );
+    }
     format!(
-        "{flag} is in an experiment. Its users lose their variants while the flag is off, which dilutes the result, and no user can enter; consider stopping {experiment}."
+        "{flag} is in an experiment. This ends the present phase of {experiment}, so later events do not count for its result. If it still enrolls users, turning the flag on again starts a new phase."
     )
 }
 
@@ -360,7 +407,7 @@ fn lost_audience(flag: &str, experiment: &str, rule: &str) -> String {
     )
 }
 
-fn moved_users(finding: &Finding, mover: &Mover, users: u64) -> String {
+fn moved_users(finding: &Finding, mover: &Mover, users: u64, dilutes: bool) -> String {
     let flag = &finding.flag;
     let experiment = match users {
         0 => format!("experiment {}", key_of(&finding.subject)),
@@ -394,7 +441,12 @@ fn moved_users(finding: &Finding, mover: &Mover, users: u64) -> String {
             format!("No new phase of {experiment} begins. Enrolled users whom the new split moves")
         }
     };
-    format!("{what} lose their variant but still count for it, which dilutes the result.")
+    let effect = if dilutes {
+        " but still count for it, which dilutes the result"
+    } else {
+        ", which ends their phase. Its result is frozen, and the other users enroll again unless enrollment is closed"
+    };
+    format!("{what} lose their variant{effect}.")
 }
 
 fn schedule_time(standing: &Standing) -> String {

@@ -518,10 +518,7 @@ fn placement_finding(host: &Host) -> Option<Finding> {
 /// Reports who has access.
 fn access_finding(host: &Host) -> Finding {
     let detail = match (host.access.has_tokens(), host.access.is_open()) {
-        (true, _) => match host.access.default_access_notice() {
-            Some(notice) => format!("token authentication is on, but {notice}"),
-            None => "token authentication is on".to_owned(),
-        },
+        (true, _) => "token authentication is on".to_owned(),
         (false, true) => "no token yet: anyone on this machine has full access".to_owned(),
         (false, false) => "no token exists, so only anonymous evaluation is possible".to_owned(),
     };
@@ -533,7 +530,7 @@ fn access_finding(host: &Host) -> Finding {
         detail,
         "start the node with --recover-admin to write an admin token to the data folder",
     )
-    .notable(!host.access.has_tokens() || host.access.default_access_notice().is_some())
+    .notable(!host.access.has_tokens())
     .hint_if(
         !host.access.has_tokens(),
         "featureops token create NAME --role admin",

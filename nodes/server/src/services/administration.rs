@@ -124,6 +124,7 @@ impl AdministrationService for Administration {
         let (from, request) = sent(request);
         let oversight = required(request.oversight, "oversight")?;
         let environment = oversight_of(&oversight.name, "oversight.name")?.to_owned();
+        super::check_environment_exists(&self.0, from.grant.as_ref(), &environment)?;
         check_levels(oversight.limits.as_ref(), "oversight.limits")?;
         for (class, level) in &oversight.action_limits {
             check_level(

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use featureops_api::rpc::ask_service_server::AskService;
 use featureops_automation::memory::proposals;
+use featureops_core::consequences::{self, Confirmation};
 use featureops_core::request::{Reply, request_id, required};
 use featureops_proto::internal::audit;
 use featureops_proto::v1::{ApplyPlanRequest, ApplyPlanResponse, AskRequest, AskResponse};
@@ -31,6 +32,7 @@ impl AskService for Asks {
         let (mut metadata, extensions, request) = request.into_parts();
         let plan = required(request.plan.clone(), "plan")?;
         let warnings = ignored_dry_runs(&plan.steps);
+        let is_confirmed = Confirmation::of(&metadata)? == Confirmation::Given;
 
         // Each step is a request of its own, and most of them have no field for a reason.
         let reason = audit::kept_reason(&plan.reason);
@@ -70,10 +72,17 @@ impl AskService for Asks {
 
         ask::apply::authorize(&caller, &plan)?;
         self.0.accepts_writes()?;
-        let ask::apply::Rehearsal { mut flag, findings } =
-            ask::apply::dry_run(&caller, &plan, &id).await?;
+        let ask::apply::Rehearsal {
+            mut flag,
+            findings,
+            needs_confirmation,
+        } = ask::apply::dry_run(&caller, &plan, &id).await?;
         if request.validate_only {
-            featureops_core::consequences::report(findings, caller.grant());
+            consequences::report(findings, caller.grant());
+        } else if needs_confirmation && !is_confirmed {
+            // Before the first step, so that no plan stops halfway.
+            consequences::report(findings, caller.grant());
+            return Err(consequences::unconfirmed());
         } else {
             Box::pin(ask::apply::execute(&caller, &plan, &id)).await?;
             forget();

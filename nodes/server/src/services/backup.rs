@@ -45,11 +45,9 @@ impl BackupService for Backups {
         let caller = person(&self.0, &request)?.id;
         let host = Arc::clone(&self.0);
         let asked = *request.get_ref();
-        let StreamBackupRequest {
-            with_unit_key,
-            local,
-            with_history,
-        } = asked;
+        let local = asked.local;
+        let with_unit_key = asked.with_unit_key.unwrap_or(true);
+        let with_history = asked.with_history.unwrap_or(true);
 
         host.goes_on()?;
         let Ok(permit) = Arc::clone(&host.backups).try_acquire_owned() else {
@@ -75,10 +73,16 @@ impl BackupService for Backups {
             })?;
         }
 
+        // In the log, an absent field means that the part was left out.
+        let logged = StreamBackupRequest {
+            with_unit_key: with_unit_key.then_some(true),
+            local,
+            with_history: with_history.then_some(true),
+        };
         let audited = audit(
             Arc::clone(&host),
             request.map(|_| RecordBackupRequest::default()),
-            asked,
+            logged,
         );
 
         if local {
@@ -164,8 +168,8 @@ fn unit_key(host: &Host) -> Result<Vec<u8>, Status> {
     if !host.answers_in_secret() {
         return Err(refusal::not_now(
             "with_unit_key: the unit key would be sent over the network in plain text; configure \
-             certificates (tls.cert, tls.key), or leave the key out and copy unit.key over a secure \
-             channel (restore --unit-key)",
+             certificates (tls.cert, tls.key), or pass --with-unit-key=false and copy unit.key over a \
+             secure channel (restore --unit-key)",
         ));
     }
     // This also reports why the key is missing or wrong.

@@ -45,18 +45,25 @@ fn first_prices(
         .filter_map(|candidate| number_of(candidate.value.as_ref()?))
         .map(number_text)
         .collect();
-    if prices.is_empty() || campaign.autonomy() == AutonomyLevel::A4Bounded {
+    let asks_again = campaign.autonomy() == AutonomyLevel::A4Bounded
+        || (!campaign.no_approval && candidates.iter().any(|candidate| candidate.generated));
+    if prices.is_empty() || asks_again {
         return None;
     }
 
-    let alternative = if has_model && !campaign.no_generation {
+    let alternative = if has_model && campaign.no_approval && !campaign.no_generation {
         ", or others within the bounds that the language model proposes"
     } else {
         ""
     };
+    let later = if campaign.no_approval || campaign.no_generation {
+        "Nothing else waits for approval"
+    } else {
+        "Generated prices wait for approval"
+    };
 
     Some(format!(
-        "As soon as this applies, some users get the prices {}{alternative}. Nothing else waits for approval.",
+        "As soon as this applies, some users get the prices {}{alternative}. {later}.",
         prices.join(", ")
     ))
 }

@@ -435,6 +435,7 @@ impl ChangeService for Changes {
     ) -> Reply<ChangePolicy> {
         let (from, request) = sent(request);
         let environment = super::parent(&request.parent)?;
+        super::check_environment_exists(&self.0, from.grant.as_ref(), environment)?;
         let policy = required(request.policy, "policy")?;
         let command = put_record(environment, POLICY, &policy, "");
         let write = Write::new(&from, &request.request_id, request.validate_only, command);

@@ -12,7 +12,7 @@ use featureops_proto::v1::{
 };
 use featureops_serving::connectors;
 use featureops_serving::host::Host;
-use featureops_state::store::{delete_record, parse_record_name};
+use featureops_state::store::parse_record_name;
 use tonic::{Request, Response};
 
 /// The service.
@@ -36,12 +36,8 @@ impl ConnectorService for Connectors {
         let (from, request) = sent(request);
         let (environment, id) = parse_record_name::<ConnectorCheckpoint>(&request.name)
             .map_err(|error| refusal::refused(&error))?;
-        let write = Write::new(
-            &from,
-            &request.request_id,
-            request.validate_only,
-            delete_record::<ConnectorCheckpoint>(environment, id, ""),
-        );
+        let command = connectors::reset::command(&self.0, environment, id, &request.topics)?;
+        let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
             .write(write, |_, _| Some(Response::new(ResetConnectorResponse {})))
             .await

@@ -27,11 +27,11 @@ use featureops_proto::v1::{
     DeleteEnvironmentRequest, DeleteEnvironmentResponse, Environment, ExportFlagsRequest,
     ExportFlagsResponse, Flag, GetEnvironmentRequest, ImportFlagsRequest, ImportFlagsResponse,
     ImportWarning, ListEnvironmentsRequest, ListEnvironmentsResponse, PromoteFlagsRequest,
-    PromoteFlagsResponse, SetEnvironmentRequest,
+    PromoteFlagsResponse, Segment, SetEnvironmentRequest,
 };
 use featureops_proto::{Collection, ErrorCode, environment_of, id_of};
 use featureops_serving::host::Host;
-use featureops_state::{MAX_SEGMENTS, State};
+use featureops_state::{MAX_SEGMENTS, State, consequences};
 use prost::Message as _;
 use prost_types::value::Kind;
 use tonic::{Request, Response, Status};
@@ -46,6 +46,12 @@ const PROJECT_BYTES_MAX: usize = 1_024;
 
 /// The key of a flagd document's shared rules, which is not a valid rule name.
 const EVALUATORS: &str = "$evaluators";
+
+const IS_TRIPPED: &str =
+    "is tripped here; the export has its definition, which serves more than the safe variant";
+const IS_INEXACT: &str =
+    "has rules that flagd's format cannot say exactly; 'featureops export' keeps them";
+const IS_WITHHELD: &str = "keeps users out by a list or a condition that flagd's format cannot say; the export keeps out everyone who might be among them";
 
 /// The service.
 pub struct Environments(pub Arc<Host>);
@@ -72,6 +78,16 @@ fn signs_of_use(state: &State, environment: &str) -> DeleteEnvironmentResponse {
         application_tokens: tokens.len() as u32,
         archived_flags: 0,
     }
+}
+
+fn in_use(name: &str, usage: &DeleteEnvironmentResponse) -> Option<consequences::Finding> {
+    let requests = usage.recent_requests;
+    let tokens = usage.application_tokens;
+    (requests > 0 || tokens > 0).then(|| consequences::Finding {
+        subject: name.to_owned(),
+        flag: String::new(),
+        kind: consequences::Kind::EnvironmentInUse { requests, tokens },
+    })
 }
 
 #[tonic::async_trait]
@@ -149,7 +165,10 @@ impl EnvironmentService for Environments {
         ) = sent(request);
 
         let id = environment_of(&name).map_err(refusal::bad_name("name"))?;
+        featureops_core::usage::flush(&self.0).await;
         let usage = self.0.replica.read(|state| signs_of_use(state, id));
+        featureops_core::consequences::foresee(in_use(&name, &usage));
+
         let command = entry::Command::DeleteEnvironment(log::DeleteEnvironment { name });
         let answer = |_: &State, done: &Done| {
             Some(DeleteEnvironmentResponse {
@@ -205,29 +224,11 @@ impl EnvironmentService for Environments {
 
             // Read after the flags, so that every segment they reference is included.
             let segments = replica.read(|state| state.segments(&id, "", MAX_SEGMENTS));
-            let mut notes = Vec::new();
-            let form = flagd::SyncForm::of(&environment).with_segments(&segments);
-            for flag in &mut flags {
-                let tripped = flag.trip.take().map(|_| "is tripped here; the export has its definition, which serves more than the safe variant");
-                let inexact = (!form.says_rules(flag)).then_some("has rules that flagd's format cannot say exactly; 'featureops export' keeps them");
-                let path = format!("flags.{}", id_of(&flag.name, Collection::Flags));
-                notes.extend(tripped.into_iter().chain(inexact).map(|message| ImportWarning { path: path.clone(), message: message.to_owned(), hint: String::new() }));
-            }
-
-            let document = flagd::export_with_segments(&flags, &environment, &segments);
-            Ok((format!("{document:#}\n"), flagd::left_out(&flags, &environment, &segments), notes))
+            Ok(exported(flags, &environment, &segments))
         });
 
         match written.await? {
-            Ok((document, left_out, notes)) => {
-                let warnings = left_out
-                    .into_iter()
-                    .map(warning_of)
-                    .chain(flagd::bounded(notes, 0))
-                    .collect();
-
-                Ok(Response::new(ExportFlagsResponse { document, warnings }))
-            }
+            Ok(response) => Ok(Response::new(response)),
             Err(bytes) => Err(refusal::coded(
                 ErrorCode::LimitReached,
                 format!(
@@ -244,6 +245,50 @@ impl EnvironmentService for Environments {
     ) -> Reply<PromoteFlagsResponse> {
         let (from, request) = sent(request);
         settled(|| promotion::promote(&self.0, &from, &request)).await
+    }
+}
+
+/// The document of these flags, and how it differs from what nodes serve.
+fn exported(
+    mut flags: Vec<Flag>,
+    environment: &Environment,
+    segments: &[Segment],
+) -> ExportFlagsResponse {
+    let mut notes = Vec::new();
+    let mut note = |key: &str, message: &str| {
+        notes.push(ImportWarning {
+            path: format!("flags.{key}"),
+            message: message.to_owned(),
+            hint: String::new(),
+        });
+    };
+
+    let mut altered = BTreeSet::new();
+    let form = flagd::SyncForm::of(environment).with_segments(segments);
+    for flag in &mut flags {
+        let is_tripped = flag.trip.take().is_some();
+        let key = id_of(&flag.name, Collection::Flags);
+        if is_tripped {
+            note(key, IS_TRIPPED);
+            altered.insert(key.to_owned());
+        }
+        if !form.says_rules(flag) {
+            note(key, IS_INEXACT);
+        }
+    }
+    for key in flagd::withheld(&flags, environment, segments) {
+        note(&key, IS_WITHHELD);
+        altered.insert(key);
+    }
+
+    let document = flagd::export_with_segments(&flags, environment, segments);
+    let left_out = flagd::left_out(&flags, environment, segments).into_iter();
+    let warnings = left_out.map(warning_of).chain(flagd::bounded(notes, 0));
+
+    ExportFlagsResponse {
+        document: format!("{document:#}\n"),
+        warnings: warnings.collect(),
+        altered_flags: altered.into_iter().collect(),
     }
 }
 

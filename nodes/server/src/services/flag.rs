@@ -197,7 +197,7 @@ impl Flags {
                 .read(|state| state.flag(name.environment, name.id));
 
             let held = held.ok_or_else(|| refusal::not_found("flag.name", &flag.name))?;
-            check_not_revived(&held, &mask.paths)?;
+            check_not_revived(&held)?;
 
             // A partial write depends on the fields that it omits, so it applies only to the version it was
             // merged with.
@@ -284,13 +284,9 @@ impl Flags {
     }
 }
 
-/// Any write brings an archived flag back. That must not be the side effect of one that does not say who gets the flag.
-fn check_not_revived(held: &Flag, paths: &[String]) -> Result<(), Status> {
-    const TARGETING_FIELDS: [&str; 4] = ["rules", "targeting", "default_variant", "disabled"];
-    let names_targeting = paths
-        .iter()
-        .any(|path| TARGETING_FIELDS.contains(&path.as_str()));
-    if !held.archived || names_targeting {
+/// Any write brings an archived flag back. A partial one would also serve rules and overrides that it does not name.
+fn check_not_revived(held: &Flag) -> Result<(), Status> {
+    if !held.archived {
         return Ok(());
     }
 

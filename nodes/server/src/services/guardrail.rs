@@ -46,7 +46,7 @@ pub fn set_command(request: &SetGuardRequest) -> Result<Command, Status> {
 }
 
 /// The rules with the source and direction that they have now.
-fn pinned(state: &State, environment: &str, rules: Vec<GuardRule>) -> Vec<GuardRule> {
+pub(crate) fn pinned(state: &State, environment: &str, rules: Vec<GuardRule>) -> Vec<GuardRule> {
     state
         .pinned_guard(
             environment,
@@ -81,12 +81,17 @@ impl GuardrailService for Guardrails {
         &self,
         request: Request<GetGuardSettingsRequest>,
     ) -> Reply<GuardSettings> {
-        let environment = super::parent(&request.get_ref().parent)?;
-        Ok(Response::new(
-            self.0
-                .replica
-                .read(|state| shown_settings(state, environment)),
-        ))
+        let GetGuardSettingsRequest { parent, experiment } = request.get_ref();
+        let environment = super::parent(parent)?;
+        let replica = &self.0.replica;
+        if let Some(named) = replica.read(|state| state.experiment(environment, experiment)) {
+            check(granted(request.extensions()), environment, &named.flag)?;
+        }
+
+        Ok(Response::new(replica.read(|state| GuardSettings {
+            experiment_rules: state.experiment_rules(environment, experiment),
+            ..shown_settings(state, environment)
+        })))
     }
 
     async fn set_guard_settings(

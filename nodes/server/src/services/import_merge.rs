@@ -6,14 +6,15 @@
 //! | no | yes | it stays |
 //! | yes | yes | a conflict if it is the targeting; otherwise it stays |
 //!
-//! A flag that came from another product or project is not the file's flag, so any difference in what it serves is a conflict.
+//! A flag that was made here, or came from another product or project, is not the file's flag, so any difference in what it serves is a
+//! conflict.
 
 mod segments;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::merge::{self, Changed, STATE, TARGETING, digests, part_of};
-use featureops_proto::internal::flag::{FIELDS, Kind, copy};
+use featureops_proto::internal::flag::{FIELDS, Kind, copy, variant_meaning_off};
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::ImportBase;
 use featureops_proto::v1::import_flags_request::Conflicts;
@@ -254,6 +255,12 @@ impl Merge {
             self.merge_fields(path, flag, live, base.as_ref(), &mut next);
         }
 
+        // What a kill switch serves stays, also if that is no variant.
+        let takes_safe = live.is_none_or(|live| flag.imported && live.trip.is_none());
+        if takes_safe && flag.safe_variant.is_none() {
+            flag.safe_variant = variant_meaning_off(flag).cloned();
+        }
+
         self.bases.insert(key, next);
         true
     }
@@ -277,7 +284,7 @@ impl Merge {
             && merge::serve_alike(flag, live)
             && !merge::lacks_exclusion(flag, live);
         let mut kept = Vec::new();
-        let mut replaced = Vec::new();
+        let mut replaces_ours = false;
         for (field, kind) in FIELDS {
             let part = part_of(field);
             let known = base.and_then(|base| Some((*base.file.get(part)?, *base.here.get(part)?)));
@@ -324,10 +331,8 @@ impl Merge {
                     let is_ours = |(_, here): &(u64, u64)| {
                         part == STATE && live.disabled && ours.get(part) != Some(here)
                     };
-                    let name = part.replace('_', " ");
-                    replaced.extend(
-                        (is_made_here && differs && !replaced.contains(&name)).then_some(name),
-                    );
+                    let serves_alike = *kind == Kind::Label || (part == TARGETING && is_alike);
+                    replaces_ours |= is_made_here && differs && !serves_alike;
                     next.here.extend(
                         known
                             .filter(is_ours)
@@ -359,23 +364,8 @@ impl Merge {
             });
         }
 
-        if !replaced.is_empty() {
-            let turns_on = if live.disabled && !flag.disabled {
-                ", which turns it on"
-            } else {
-                ""
-            };
-
-            let message = format!(
-                "was made here, and the file replaces its {}{turns_on}; the flag's history can take that back",
-                replaced.join(" and ")
-            );
-
-            self.warnings.push(ImportWarning {
-                path: path.clone(),
-                message,
-                hint: "'flag revert' does so, and --keep prevents the replacement".to_owned(),
-            });
+        if replaces_ours {
+            self.conflicting.push(format!("{path} (made here)"));
         }
 
         if !kept.is_empty() {

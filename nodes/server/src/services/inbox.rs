@@ -17,6 +17,8 @@ use featureops_proto::v1::inbox::item::Kind;
 use featureops_proto::v1::list_flag_statuses_response::Row;
 use featureops_proto::v1::{self, Principal, UnderWay, decision, incident};
 use featureops_proto::{Collection, Name, timestamp_if_set, unix_ms};
+use featureops_serving::history;
+use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::changes::{missed_users, shortfall};
 use featureops_state::standing::{Progress, Reason, Standing, Subject};
@@ -132,16 +134,22 @@ fn is_of_others(state: &State, me: &Principal, teams: &[String], item: &Item) ->
     !is_for_me && !flags.is_empty() && flags.iter().all(is_theirs)
 }
 
-fn has_tripped_its_flag(state: &State, environment: &str, incident: &v1::Incident) -> bool {
-    let trip = state
-        .flag(environment, &incident.flag)
-        .and_then(|flag| flag.trip);
-    trip.is_some_and(|trip| {
+/// The kill switch or the undone rollout that an incident's own decision has caused, if that still stands.
+fn rolled_back_by(state: &State, environment: &str, incident: &v1::Incident) -> Option<Subject> {
+    let is_of_incident = |trip: v1::Trip| {
         incident
             .actions
             .iter()
             .any(|action| key_of(&action.decision) == key_of(&trip.decision))
-    })
+    };
+
+    let flag = state.flag(environment, &incident.flag)?;
+    if let Some(trip) = flag.trip {
+        return is_of_incident(trip).then_some(Subject::KillSwitch);
+    }
+
+    let undone = state.rollout(environment, &incident.flag)?.undone?;
+    (flag.rollout_undone && is_of_incident(undone)).then_some(Subject::Rollout)
 }
 
 const fn progress_of(progress: Progress) -> v1::under_way::Progress {
@@ -216,11 +224,49 @@ fn list_under_way(entries: Vec<Entry>) -> (Vec<UnderWay>, BTreeMap<String, u64>)
     (listed, left_out)
 }
 
-pub fn inbox(state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox {
+/// The item for a history that loses events, or will. It links to the history's settings in one of the caller's environments.
+fn history_item(host: &Host, state: &State, environments: &[String]) -> Option<Item> {
+    let awaits_place = history::awaits_place(host, state);
+    let is_full = state.records_history() && state.history_open_gap().is_some();
+    let (summary, detail) = match (awaits_place, is_full) {
+        (_, true) => (
+            "The event history is losing events",
+            "Its files are not being written, and its buffer is full.",
+        ),
+        (true, false) if state.records_history() => (
+            "The event history needs a shared folder or S3",
+            "Events wait in a buffer, and are lost once that is full.",
+        ),
+        (true, false) => (
+            "The event history needs a shared folder or S3",
+            "Until then, no events are kept.",
+        ),
+        (false, false) => return None,
+    };
+    let next_step = if awaits_place {
+        "Run `featureops history set --on --url FOLDER`, or do without it: `featureops history set --off`."
+    } else {
+        "`featureops doctor` names the cause."
+    };
+
+    let production = environments.iter().find(|id| *id == PRODUCTION);
+    let environment = production.or(environments.first())?;
+    Some(Item {
+        kind: Kind::History.into(),
+        name: names::resource(environment, "settings", "history"),
+        summary: summary.to_owned(),
+        detail: detail.to_owned(),
+        next_step: next_step.to_owned(),
+        ..Item::default()
+    })
+}
+
+pub fn inbox(host: &Host, state: &State, grant: Option<&Grant>, me: &Principal) -> v1::Inbox {
     let prefix = grant.map_or("", Grant::flag_prefix);
-    let mut items = Vec::new();
+    let environments = visible(state, grant);
+    let mut items = Vec::from_iter(history_item(host, state, &environments));
     let mut all_entries = Vec::new();
-    for environment in &visible(state, grant) {
+    for environment in &environments {
         let entries = under_way::entries(state, environment, prefix);
         let mut collector = Collector {
             state,
@@ -297,8 +343,8 @@ impl Collector<'_> {
         });
     }
 
-    /// Adds the open incidents, and returns the flags that they rolled back. Those are not listed a second time.
-    fn add_incidents(&mut self) -> BTreeSet<String> {
+    /// Adds the open incidents, and returns what they rolled back, with its flag. That is not listed a second time.
+    fn add_incidents(&mut self) -> BTreeSet<(Subject, String)> {
         let Self {
             state,
             environment,
@@ -316,9 +362,13 @@ impl Collector<'_> {
             let name = names::resource(environment, "incidents", &stored.id);
             let incident = stored.value;
             let mut summary = format!("Incident {}", stored.id);
-            if has_tripped_its_flag(state, environment, &incident) {
-                summary += &format!(": {} serves its safe variant", incident.flag);
-                in_incidents.insert(incident.flag.clone());
+            if let Some(subject) = rolled_back_by(state, environment, &incident) {
+                let flag = &incident.flag;
+                summary += &match subject {
+                    Subject::Rollout => format!(": the rollout of {flag} was undone"),
+                    _ => format!(": {flag} serves its safe variant"),
+                };
+                in_incidents.insert((subject, flag.clone()));
             }
 
             self.add(
@@ -337,16 +387,14 @@ impl Collector<'_> {
     fn add_under_way(
         &mut self,
         entries: &[Entry],
-        in_incidents: &BTreeSet<String>,
+        in_incidents: &BTreeSet<(Subject, String)>,
         me: &Principal,
     ) {
         for Entry { standing, concern } in entries {
-            let is_in_incident =
-                standing.subject == Subject::KillSwitch && in_incidents.contains(standing.flag());
             let Some(concern) = concern.as_ref().filter(|concern| concern.is_for_inbox) else {
                 continue;
             };
-            if is_in_incident {
+            if in_incidents.contains(&(standing.subject, standing.flag().to_owned())) {
                 continue;
             }
 

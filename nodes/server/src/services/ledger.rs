@@ -19,7 +19,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, timestamp, timestamp_if_set};
 use featureops_serving::host::Host;
-use featureops_state::{Group, PeriodView, SeriesView, State};
+use featureops_state::{Group, NamedUsers, PeriodView, SeriesView, State};
 use tonic::{Request, Response, Status};
 
 /// The maximum and default number of groups per response.
@@ -158,6 +158,7 @@ impl LedgerService for Ledgers {
             },
             batch: request.batch,
             batch_size: request.batch_size,
+            key_digests: Vec::new(),
         };
 
         // Use only eight bits of the unit's hash, as the state machine does.
@@ -166,12 +167,43 @@ impl LedgerService for Ledgers {
             ..erase.clone()
         });
 
-        let command = entry::Command::EraseUnit(erase);
+        let command = entry::Command::EraseUnit(erase.clone());
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let unit = &request.unit;
-        let answer =
-            |state: &State, done: &Done| Some(answer_of(state, done.erased.as_ref()?, unit, key));
-        self.0.write(write, answer).await.map(Response::new)
+        let read = |state: &State, done: &Done| {
+            let answer = answer_of(state, done.erased.as_ref()?, unit);
+            Some((answer, named_users(state, &erase, key)))
+        };
+        let (mut answer, named) = self.0.write(write, read).await?;
+        if named.digests.is_empty() {
+            return Ok(Response::new(answer));
+        }
+
+        // Only the erasure has told which devices were the user's, so the definitions that name them take a second command.
+        let command = entry::Command::EraseUnit(log::EraseUnit {
+            parent: erase.parent.clone(),
+            key_digests: named.digests.clone(),
+            ..log::EraseUnit::default()
+        });
+        let entry = log::Entry {
+            command: Some(command.clone()),
+            ..log::Entry::default()
+        };
+        if !self.0.replica.read(|state| state.can_store(&entry)) {
+            answer.stays_until.push(
+                "the user's key remains in overrides, conditions and change requests until the cluster's upgrade is finished; erase the user again then"
+                    .to_owned(),
+            );
+            return Ok(Response::new(answer));
+        }
+
+        if !request.validate_only {
+            let write = Write::new(&from, "", false, command);
+            Box::pin(self.0.write(write, |_, _| Some(()))).await?;
+        }
+        answer.definitions = u32::try_from(named.definition_count()).unwrap_or(u32::MAX);
+        answer.change_requests = u32::try_from(named.request_count()).unwrap_or(u32::MAX);
+        Ok(Response::new(answer))
     }
 }
 
@@ -265,21 +297,33 @@ fn group_of(group: Group, scales: &[u32]) -> SampleGroup {
     }
 }
 
-/// Reports what was erased, and what remains until when.
-fn answer_of(
+/// What names a user who has just been erased, or their devices, which were erased at the same time.
+fn named_users(
     state: &State,
-    erased: &log::UnitErased,
-    unit: &str,
+    erase: &log::EraseUnit,
     key: &featureops_evaluation::UnitKey,
-) -> EraseUnitResponse {
+) -> NamedUsers {
+    state.named_users(&|environment, user| {
+        let is_covered = erase.parent == names::EVERY_ENVIRONMENT
+            || erase.parent.strip_prefix(names::ENVIRONMENTS) == Some(environment);
+        let erased_ms = state.erased_ms(environment, key.hash(user.as_bytes()));
+        is_covered
+            && erased_ms.is_some()
+            && erased_ms == state.erased_ms(environment, erase.unit_hash)
+    })
+}
+
+/// Reports what was erased, and what remains until when.
+fn answer_of(state: &State, erased: &log::UnitErased, unit: &str) -> EraseUnitResponse {
     let mut stays_until = vec![
         "merged sums, the sums of an account or a shared device, time series, event counters and recorded decisions remain; they do not identify users"
             .to_owned(),
         "log templates from telemetry remain for 3 hours, and in incidents; they keep words such as names, but no numbers, \
          email addresses or values of fields like password= and user="
             .to_owned(),
-        "a key that an override or a rule has named remains in that flag's last 100 versions, and in its change requests".to_owned(),
-        "the audit log cannot be edited, so a key that a rule, a reason or a comment has named remains in its last 100,000 \
+        "a key remains in JsonLogic, in reasons and comments, and in the record of an applied flags file that names it"
+            .to_owned(),
+        "the audit log cannot be edited, so a key that a rule, an override, a reason or a comment has named remains in its last 100,000 \
          records, and in its exports"
             .to_owned(),
         "the user's data remains in the log until it is purged, and in snapshots until the next one; \
@@ -300,27 +344,11 @@ fn answer_of(
         );
     }
 
-    let erased_ms =
-        |environment: &str, id: &str| state.erased_ms(environment, key.hash(id.as_bytes()));
-    let is_own = |environment: &str, id: &str| {
-        id == unit
-            || erased_ms(environment, id).is_some_and(|ms| Some(ms) == erased_ms(environment, unit))
-    };
-
-    let forcing = state.flags_that_force_any(&is_own, NAMED_MAX);
-    if !forcing.is_empty() {
-        stays_until.push(format!(
-            "these flags store the user's key, or a device's, in plain text as an override until you unforce it, and in \
-             their history for 100 versions: {}",
-            forcing.join(", ")
-        ));
-    }
-
     let naming = state.definitions_that_name(unit, NAMED_MAX);
     if !naming.is_empty() {
         stays_until.push(format!(
-            "these definitions store the user's key in plain text in a condition until you remove it there; flags also keep \
-             it in their history for 100 versions: {}",
+            "these definitions have the key in a condition that may mean something else, until you remove it there; flags \
+             also keep it in their history for 100 versions: {}",
             naming.join(", ")
         ));
     }
@@ -336,5 +364,7 @@ fn answer_of(
         position: request::position(erased.position),
         stays_until,
         history: erased.history,
+        definitions: 0,
+        change_requests: 0,
     }
 }

@@ -8,6 +8,7 @@ use featureops_automation::memory;
 use featureops_automation::memory::{imports, proposals, search};
 use featureops_core::Write;
 use featureops_core::access::grant::granted;
+use featureops_core::consequences::foresee;
 use featureops_core::request::Reply;
 use featureops_core::sent::sent;
 use featureops_memory::entry::check_import;
@@ -19,6 +20,7 @@ use featureops_proto::v1::{
     VariationSet,
 };
 use featureops_serving::host::Host;
+use featureops_state::consequences::{Finding, Kind};
 use featureops_state::store::{delete_record, put_record, record_name};
 use tonic::{Request, Response, Status};
 
@@ -130,6 +132,12 @@ impl MemoryService for Memories {
             ))
         };
         let overlap = super::report(&self.0, compare).await?.into_inner();
+        let loss = featureops_text::internal::overlap::loss(&overlap);
+        foresee(loss.map(|sentence| Finding {
+            subject: request.name.clone(),
+            flag: String::new(),
+            kind: Kind::ResultsRemoved { sentence },
+        }));
 
         let stored = self.0.write(write, |_, _| Some(stored.clone())).await?;
         Ok(Response::new(MemorySource {

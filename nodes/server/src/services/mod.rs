@@ -58,8 +58,8 @@ pub mod webhook;
 
 use std::sync::Arc;
 
-use featureops_core::access::grant::granted;
-use featureops_core::refusal;
+use featureops_core::access::grant::{Grant, granted};
+use featureops_core::refusal::{self, Hinted as _};
 use featureops_core::request::{Reply, environment, name};
 use featureops_proto::log::Done;
 use featureops_proto::v1::{Principal, principal};
@@ -67,6 +67,8 @@ use featureops_proto::{Collection, ErrorCode, Name, environment_of};
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::store::{CLUSTER, Resource, parse_record_name};
+use featureops_text::internal::consequences::unknown_environment;
+use featureops_text::nearest::nearest;
 use tonic::{Request, Response, Status};
 
 /// The principal for changing or backing up the cluster, which agents may not do.
@@ -107,6 +109,25 @@ fn written<T>(collection: Collection, find: Find<T>) -> impl FnOnce(&State, &Don
 /// The environment that a request's `parent` names.
 fn parent(text: &str) -> Result<&str, Status> {
     environment_of(text).map_err(refusal::bad_name("parent"))
+}
+
+/// For a write that protects or fills an environment. With a misspelt name, it would succeed and miss the real one.
+fn check_environment_exists(
+    host: &Host,
+    grant: Option<&Arc<Grant>>,
+    id: &str,
+) -> Result<(), Status> {
+    let mut known = host
+        .replica
+        .read(|state| inbox::environments(state, "", usize::MAX));
+    if known.iter().any(|other| other == id) {
+        return Ok(());
+    }
+
+    known.retain(|other| grant.is_none_or(|grant| grant.covers(other)));
+    let message = unknown_environment(id, nearest(id, known.iter().map(String::as_str)));
+    let hint = format!("to create it, run 'featureops environment set {id}'");
+    Err(refusal::coded(ErrorCode::NotFound, message).hint(hint))
 }
 
 /// The environment and id of a record that must be in an environment. `hint` describes its name.

@@ -99,7 +99,8 @@ impl OverviewService for Overviews {
         let grant = granted(request.extensions()).cloned();
         let me = self.0.principal_of(grant.as_ref(), request.metadata())?;
         super::report(&self.0, move |host| {
-            Ok(inbox::inbox(&host.replica.copy(), grant.as_deref(), &me))
+            let state = host.replica.copy();
+            Ok(inbox::inbox(host, &state, grant.as_deref(), &me))
         })
         .await
     }

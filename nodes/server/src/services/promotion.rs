@@ -12,8 +12,10 @@ mod start;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_core::consequences::foresee;
 use featureops_core::definition::{keep_buckets, without_log};
 use featureops_core::sent::Sent;
+use featureops_core::targeting::intent::uncopied_end;
 use featureops_core::{Write, refusal};
 use featureops_proto::internal::flag::{FIELDS, Kind, copy};
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
@@ -22,6 +24,7 @@ use featureops_proto::v1::{
 };
 use featureops_proto::{Collection, ErrorCode, Name, environment_of, id_of};
 use featureops_serving::host::Host;
+use featureops_state::consequences::{self, Finding};
 use featureops_state::{MAX_IMPORT_BYTES, State};
 use featureops_text::format::key_of;
 use featureops_text::internal::everywhere::{
@@ -31,6 +34,7 @@ use featureops_text::internal::everywhere::{
 use prost::Message as _;
 use tonic::Status;
 
+use crate::consequences::kept_rules::{self, Origin};
 use crate::services::compiled::compiled_against;
 
 /// Flags that one request names at most.
@@ -53,13 +57,17 @@ struct Promotion {
     environment: Option<Environment>,
     remaining: usize,
     not_copied: Vec<NotCopied>,
-    /// For a change request's review.
-    warnings: Vec<String>,
+    /// What a person must confirm.
+    findings: Vec<Finding>,
 }
 
 impl Promotion {
     fn review_warnings(&self, to: &str) -> Vec<String> {
-        let mut all = self.warnings.clone();
+        let sentence = |finding: &Finding| match &finding.kind {
+            consequences::Kind::LeftBehind { sentence, .. } => Some(sentence.clone()),
+            _ => None,
+        };
+        let mut all: Vec<String> = self.findings.iter().filter_map(sentence).collect();
         let shared_rules = self.shared_rules.iter();
         all.extend(shared_rules.map(|name| uncopied_shared_rule(name, to)));
         let needed = self.differing_prerequisites.iter();
@@ -137,6 +145,11 @@ pub async fn promote(
         return Err(refusal::invalid("start_off", "true", hint));
     }
 
+    // A dry run of `environment set --copy-flags-from` has not created its environment.
+    if !request.start_off {
+        super::check_environment_exists(host, sent.grant.as_ref(), &to)?;
+    }
+
     let replica = host.replica.clone();
     let wanted = request.clone();
     let planned = host
@@ -156,8 +169,9 @@ pub async fn promote(
         environment,
         remaining,
         not_copied,
-        ..
+        findings,
     } = promotion;
+    foresee(findings);
 
     let copied_segments = segments
         .iter()
@@ -267,7 +281,9 @@ fn plan(
         if request.with_overrides {
             flag.forced.extend(source.forced.clone());
         }
-        if let Some(present) = present.as_ref().filter(|_| request.keep_labels) {
+        if request.keep_labels != Some(false)
+            && let Some(present) = &present
+        {
             let labels = FIELDS
                 .iter()
                 .filter(|(_, kind)| *kind == Kind::Label)
@@ -312,9 +328,11 @@ fn plan(
         fields.retain(|field| request.with_overrides || field != "forced");
         if !fields.is_empty() || live.is_none() {
             let created = present.is_none();
-            promotion.warnings.extend(
-                uncopied_kill_switch(source, from).or_else(|| uncopied_rollout(source, from)),
-            );
+            if !request.start_off {
+                promotion
+                    .findings
+                    .extend(left_behind(state, from, source, &flag));
+            }
             promotion.differences.push(FlagDifference {
                 flag: id.clone(),
                 created,
@@ -322,10 +340,39 @@ fn plan(
             });
         }
 
+        let kept = live.and_then(|old| kept_rules::removed(old, &flag, Origin::Promotion));
+        promotion.findings.extend(kept);
         promotion.flags.push(flag);
     }
 
     Ok(promotion)
+}
+
+/// What limits a flag in the environment `from`, and would not limit its `copy`.
+fn left_behind(state: &State, from: &str, source: &Flag, copy: &Flag) -> Vec<Finding> {
+    let key = key_of(&source.name);
+    let mut limits = vec![
+        ("kill_switch", uncopied_kill_switch(source, from)),
+        ("rollout", uncopied_rollout(source, from)),
+    ];
+    let pending = state.pending_schedules(from, key);
+    limits.extend(
+        pending
+            .iter()
+            .map(|schedule| ("end", uncopied_end(schedule, from))),
+    );
+
+    let finding = |(cause, sentence): (&'static str, Option<String>)| {
+        Some(Finding {
+            subject: copy.name.clone(),
+            flag: key.to_owned(),
+            kind: consequences::Kind::LeftBehind {
+                cause,
+                sentence: sentence?,
+            },
+        })
+    };
+    limits.into_iter().filter_map(finding).collect()
 }
 
 /// The path, value and message of the first part that does not compile. An import keeps invalid rules as flagd would, but a

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use featureops_api::rpc::rollout_service_server::RolloutService;
 use featureops_automation::guard::rollout;
+use featureops_core::consequences::foresee;
 use featureops_core::page::Page;
 use featureops_core::replication::freshness;
 use featureops_core::request::{Reply, required};
@@ -26,6 +27,7 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::changes::rollout::{check_queries, start_command};
+use crate::consequences::kept_rules::{self, Origin};
 
 /// The service.
 pub struct Rollouts(pub Arc<Host>);
@@ -155,6 +157,14 @@ impl RolloutService for Rollouts {
         Box::pin(freshness::publish(&self.0)).await.ok();
         let command = start_command(&self.0.replica.copy(), given)?;
         Box::pin(check_queries(&self.0, &command)).await?;
+        let held = self.0.replica.read(|state| state.flag(environment, flag));
+        if let (Some(old), Command::StartRollout(start)) = (&held, &command) {
+            let first_stage = start.flag.iter();
+            let findings =
+                first_stage.filter_map(|new| kept_rules::removed(old, new, Origin::Edit));
+            foresee(findings);
+        }
+
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         self.0
             .write(write, |state, _| state.rollout(environment, flag))

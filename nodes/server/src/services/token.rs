@@ -4,20 +4,24 @@ use std::sync::Arc;
 
 use featureops_api::rpc::token_service_server::TokenService;
 use featureops_core::access::{reports, secret};
+use featureops_core::consequences::foresee;
 use featureops_core::definition::token as definition;
 use featureops_core::page::Page;
 use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
+use featureops_proto::internal::roles;
 use featureops_proto::log::{self, entry};
+use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
     CreateTokenRequest, CreateTokenResponse, GetTokenRequest, ListTokensRequest,
     ListTokensResponse, RevokeTokenRequest, RevokeTokenResponse, RotateTokenRequest,
-    RotateTokenResponse, Token, UpdateTokenRequest,
+    RotateTokenResponse, Token, TokenDependent, UpdateTokenRequest, token_dependent,
 };
 use featureops_serving::host::Host;
 use featureops_state::State;
+use featureops_state::consequences::{Finding, Kind};
 use tonic::{Request, Response, Status};
 
 use super::uses;
@@ -52,6 +56,18 @@ fn with_dependents(state: &State, id: &str) -> Option<Token> {
     })
 }
 
+fn widened(before: &Token, after: &Token) -> Option<Finding> {
+    let widening = roles::widening(before, after)?;
+    Some(Finding {
+        subject: after.name.clone(),
+        flag: String::new(),
+        kind: Kind::TokenWidened {
+            reach: widening.reach,
+            is_named: widening.is_named,
+        },
+    })
+}
+
 impl Tokens {
     /// Adds when each secret was last used.
     async fn used(&self, token: Token) -> Token {
@@ -77,7 +93,10 @@ impl TokenService for Tokens {
         request: Request<CreateTokenRequest>,
     ) -> Reply<CreateTokenResponse> {
         let (from, request) = sent(request);
-        let token = definition(required(request.token, "token")?);
+        let mut token = definition(required(request.token, "token")?);
+        if token.roles.contains(&Role::Browser.into()) && !request.sees_all_flags {
+            token.client_flags_only = true;
+        }
         let id = id_of(&token.name)?.to_owned();
         let made = new_secret(&self.0)?;
         let command = entry::Command::CreateToken(log::CreateToken {
@@ -87,7 +106,6 @@ impl TokenService for Tokens {
             overlap_seconds: None,
         });
 
-        let is_first_token = !self.0.access.has_tokens();
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let token = self.0.write(write, |state, _| state.token(&id)).await?;
 
@@ -100,17 +118,9 @@ impl TokenService for Tokens {
             token.key_id.clone()
         };
 
-        let notice = self
-            .0
-            .access
-            .default_access_notice()
-            .filter(|_| is_first_token);
-
-        let warnings = notice.into_iter().map(str::to_owned).collect();
         Ok(Response::new(CreateTokenResponse {
             token: Some(Token { key_id, ..token }),
             secret,
-            warnings,
         }))
     }
 
@@ -118,6 +128,10 @@ impl TokenService for Tokens {
         let (from, request) = sent(request);
         let token = definition(required(request.token, "token")?);
         let id = id_of(&token.name)?.to_owned();
+        let before = self.0.replica.read(|state| state.token(&id));
+        let widened = before.and_then(|before| widened(&before, &token));
+        foresee(widened);
+
         let command = entry::Command::CreateToken(log::CreateToken {
             token: Some(token),
             ..log::CreateToken::default()
@@ -192,6 +206,7 @@ impl TokenService for Tokens {
         let id = id_of(&request.name)?.to_owned();
         let token = self.0.replica.read(|state| state.token(&id));
         let key_ids = token.as_ref().map(key_ids).unwrap_or_default();
+        let teams = self.0.replica.read(|state| state.teams_listing(&id));
         let revoke = log::RevokeToken { name: request.name };
         let command = if request.disable_authentication {
             entry::Command::RevokeLastToken(revoke)
@@ -204,6 +219,14 @@ impl TokenService for Tokens {
             .write(write, |state, _| {
                 let mut dependents = state.token_dependents(&id, &key_ids);
                 dependents.retain(|dependent| dependent.will_fail);
+                let kept = state.teams_listing(&id);
+                let left = teams.iter().filter(|team| !kept.contains(team));
+                dependents.extend(left.map(|team| TokenDependent {
+                    kind: token_dependent::Kind::Team.into(),
+                    name: format!("teams/{team}"),
+                    will_fail: true,
+                    ..TokenDependent::default()
+                }));
                 Some(RevokeTokenResponse { dependents })
             })
             .await

@@ -287,9 +287,9 @@ async fn a_flag_serves_a_list_and_compares_versions_of_four_parts() {
 }
 
 #[tokio::test]
-async fn erasing_a_user_names_the_definitions_that_list_them() {
+async fn erasing_a_user_names_the_conditions_that_may_mean_them() {
     let fixture = start().await;
-    let rules = vec![rule(r#"targetingKey = "ada" -> on"#)];
+    let rules = vec![rule(r#"owner = "ada" and targetingKey != "eve" -> on"#)];
     fixture
         .flags()
         .set_flag(set(Flag {
@@ -299,7 +299,7 @@ async fn erasing_a_user_names_the_definitions_that_list_them() {
         .await
         .unwrap();
 
-    for (user, is_named) in [("ada", true), ("bob", false)] {
+    for (user, is_named) in [("ada", true), ("bob", false), ("eve", false)] {
         let request = json!({ "parent": "environments/test", "unit": user });
         let erased = call(&fixture, "", "LedgerService/EraseUnit", request).await;
         assert_eq!(

@@ -228,21 +228,19 @@ async fn every_documented_method_is_served_and_needs_a_token() {
 
     assert_eq!(
         document["components"]["schemas"]["Outcome"]["properties"]["value"]["description"],
-        "Absent: 1 for a metric without a definition, and MISSING_VALUE for one that needs it."
+        "Absent: the event counts for a proportion or a count, and gets MISSING_VALUE from a metric that needs a value."
     );
 
     let paths = document["paths"].as_object().unwrap();
     assert!(paths.len() > 85, "{}", paths.len());
     for (path, item) in paths {
         let method = path.strip_prefix("/featureops.v1.").unwrap();
-        if !method.starts_with("EvaluationService") {
-            let (status, error) = call(&fixture, method, "", "{}").await;
-            assert_eq!(
-                (status, &error["code"]),
-                (401, &json!("unauthenticated")),
-                "{method}"
-            );
-        }
+        let (status, error) = call(&fixture, method, "", "{}").await;
+        assert_eq!(
+            (status, &error["code"]),
+            (401, &json!("unauthenticated")),
+            "{method}"
+        );
 
         if item["post"]["responses"]["200"]["content"]["application/json"].is_object() {
             let (status, response) = call(&fixture, method, &root, "{}").await;

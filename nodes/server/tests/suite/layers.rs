@@ -352,7 +352,7 @@ async fn experiments_of_a_layer_share_no_unit_and_a_share_grows_without_losing_a
 
 #[tokio::test]
 #[ignore = "run by .ci/long"]
-async fn a_holdout_holds_its_units_out_of_every_experiment_and_only_grows() {
+async fn a_holdout_holds_its_units_out_of_every_later_experiment_and_only_grows() {
     let fixture = Fixture::start().await;
     fixture
         .metrics()
@@ -375,55 +375,40 @@ async fn a_holdout_holds_its_units_out_of_every_experiment_and_only_grows() {
     assert!((850..950).contains(&first.len()), "{}", first.len());
     assert_eq!(members(&fixture, "prices").await.len(), UNITS);
 
-    // A receipt keeps its arm within the generation, whatever is held out later.
-    let kept = answer(&fixture, "prices", "user-0").await;
-
     layers(&fixture)
         .set_holdout(holdout("everywhere", 2_000, true))
         .await
         .unwrap();
+    assert_eq!(members(&fixture, "button").await, first, "it is spared");
 
-    let button = members(&fixture, "button").await;
-    let prices = members(&fixture, "prices").await;
+    run(&fixture, "banner", |experiment| {
+        experiment.holdouts = vec!["named".to_owned()]
+    })
+    .await;
+    run(&fixture, "search", |_| {}).await;
+    let banner = members(&fixture, "banner").await;
+    let search = members(&fixture, "search").await;
     assert!(
-        button.is_subset(&prices) && button.is_subset(&first),
+        banner.is_subset(&search) && banner.is_subset(&first),
         "held out of both alike"
     );
 
-    assert!((750..850).contains(&prices.len()) && button.len() < prices.len());
+    assert!((750..850).contains(&search.len()) && banner.len() < search.len());
     let grown = layers(&fixture)
         .set_holdout(holdout("everywhere", 10_000, true))
         .await
         .unwrap()
         .into_inner();
 
-    let names = ["button", "prices"].map(|id| format!("environments/test/experiments/{id}"));
+    let names = ["banner", "search"].map(|id| format!("environments/test/experiments/{id}"));
     assert_eq!(grown.experiments, names);
-    assert_eq!(members(&fixture, "prices").await.len(), 0);
-    let mut with_receipt = evaluate("prices", "user-0");
-    let receipt = prost_types::Value::from(kept.receipt.clone());
-    with_receipt
-        .context
-        .as_mut()
-        .unwrap()
-        .fields
-        .insert("featureopsReceipt".to_owned(), receipt);
-
-    let answered = fixture
-        .evaluation()
-        .evaluate(with_receipt)
-        .await
-        .unwrap()
-        .into_inner();
+    assert_eq!(members(&fixture, "search").await, search);
+    run(&fixture, "footer", |_| {}).await;
+    assert_eq!(members(&fixture, "footer").await.len(), 0);
 
     assert_eq!(
-        (answered.variant, answered.reason),
-        (kept.variant, kept.reason)
-    );
-
-    assert_eq!(
-        alone(&fixture, "button").await,
-        served(&fixture, "button").await
+        alone(&fixture, "banner").await,
+        served(&fixture, "banner").await
     );
 
     let refused = layers(&fixture)
@@ -434,7 +419,7 @@ async fn a_holdout_holds_its_units_out_of_every_experiment_and_only_grows() {
     assert_eq!(refused.code(), Code::FailedPrecondition);
     let explained = ExplainRequest {
         environment: "test".into(),
-        flag: "button".into(),
+        flag: "footer".into(),
         context: Some(context(&[("targetingKey", "user-0")])),
     };
 

@@ -185,7 +185,7 @@ fn valid_request(method: &str, environment: &str, id: &str) -> Json {
         } }),
         "PauseCampaign" | "ResumeCampaign" | "StopCampaign" => json!({ "name": name("campaigns") }),
         "ImportMemory" => json!({ "name": format!("{parent}/memory-imports/past"), "entries": [
-            { "id": id, "effects": [{ "metric": "revenue", "variant": "on", "lift": 0.1, "standardError": 0.1 }] },
+            { "id": "earlier", "effects": [{ "metric": "revenue", "variant": "on", "lift": 0.1, "standardError": 0.1 }] },
         ] }),
         "ApplyPlan" => json!({ "parent": parent, "plan": {
             "flag": id, "etag": "d1", "steps": [{ "createSchedule": { "schedule": schedule } }],
@@ -336,10 +336,7 @@ async fn assert_survives_backup_and_restart(fixture: Fixture, flag: &str) {
     let target = tempfile::tempdir().unwrap();
     let file = target.path().join("backup");
     let folder = target.path().join("data");
-    let request = v1::StreamBackupRequest {
-        with_unit_key: true,
-        ..Default::default()
-    };
+    let request = v1::StreamBackupRequest::default();
 
     let mut client = BackupServiceClient::new(fixture.channel.clone());
     let mut frames = client.stream_backup(request).await.unwrap().into_inner();
@@ -643,6 +640,8 @@ async fn the_deepest_values_survive_the_commands_that_copy_them() {
     let mut environments = EnvironmentServiceClient::new(fixture.channel.clone());
     let from = "environments/test".to_owned();
     let to = "environments/copy".to_owned();
+    let target = json!({ "environment": { "name": to } });
+    client.call_json("SetEnvironment", target).await.unwrap();
     environments
         .promote_flags(v1::PromoteFlagsRequest {
             from,

@@ -6,7 +6,9 @@ use featureops_proto::v1::metric::Kind;
 use featureops_proto::v1::{self, Flag};
 use featureops_text::rule::parse_rule;
 
-use crate::fixture::{Fixture, checkout, context, evaluate, experiment, metric, reached, set};
+use crate::fixture::{
+    Fixture, checkout, confirmed, context, evaluate, experiment, metric, reached, set,
+};
 
 const EXPERIMENT: &str = "environments/test/experiments/button";
 
@@ -32,7 +34,11 @@ fn behind_gate() -> Flag {
 }
 
 async fn write(fixture: &Fixture, flag: Flag) {
-    fixture.flags().set_flag(set(flag)).await.unwrap();
+    fixture
+        .flags()
+        .set_flag(confirmed(set(flag)))
+        .await
+        .unwrap();
 }
 
 async fn write_gate(fixture: &Fixture, gate: Flag) {
@@ -278,6 +284,11 @@ async fn sampled_users_tell_a_rule_for_most_from_a_rule_for_a_few() {
         with_rules(&[r#"staff: kind != "customer" -> on"#]),
     ] {
         write(&fixture, flag).await;
+
+        // A new rule starts a new phase, which the users must enter again.
+        visit(&fixture).await;
+        let exposures = &fixture.node.host().exposures;
+        assert!(exposures.flush(std::time::Duration::from_secs(10)).await);
         assert_eq!(findings(&fixture, "flag_obstacle").await, "");
         assert!(!point(&fixture, "flag").await.unwrap().open);
     }

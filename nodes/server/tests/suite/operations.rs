@@ -36,13 +36,14 @@ async fn frames(fixture: &Fixture, request: StreamBackupRequest) -> Vec<Frame> {
 }
 
 #[tokio::test]
-async fn a_stream_is_the_state_at_its_position_and_the_key_comes_only_when_asked_for() {
+async fn a_stream_is_the_state_at_its_position_and_the_key_comes_unless_it_is_declined() {
     let fixture = Fixture::start().await;
     fixture.run_experiment().await;
     let frames_without = frames(
         &fixture,
         StreamBackupRequest {
             local: true,
+            with_unit_key: Some(false),
             ..StreamBackupRequest::default()
         },
     )
@@ -54,14 +55,7 @@ async fn a_stream_is_the_state_at_its_position_and_the_key_comes_only_when_asked
             .any(|frame| matches!(frame, Frame::UnitKey(_)))
     );
 
-    let all = frames(
-        &fixture,
-        StreamBackupRequest {
-            with_unit_key: true,
-            ..Default::default()
-        },
-    )
-    .await;
+    let all = frames(&fixture, StreamBackupRequest::default()).await;
 
     let Frame::Head(head) = &all[0] else {
         panic!("no head")
@@ -91,16 +85,15 @@ async fn a_stream_is_the_state_at_its_position_and_the_key_comes_only_when_asked
             .any(|frame| matches!(frame, Frame::UnitKey(key) if key.len() == 16))
     );
 
-    assert!(head.has_unit_key && head.cluster == state.cluster());
+    assert!(head.has_unit_key && head.has_history && head.cluster == state.cluster());
 }
 
 #[tokio::test]
 async fn an_agent_neither_takes_a_backup_nor_raises_the_level() {
     let fixture = Fixture::start().await;
     let mut asked = tonic::Request::new(StreamBackupRequest {
-        with_unit_key: true,
         local: true,
-        with_history: false,
+        ..StreamBackupRequest::default()
     });
 
     asked

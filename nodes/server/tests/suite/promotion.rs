@@ -228,7 +228,9 @@ async fn a_flag_that_cannot_work_in_the_target_rejects_the_whole_promotion() {
         ..of("dev", "resting")
     };
 
-    fixture.flags().set_flag(set(resting)).await.unwrap();
+    for flag in [resting, of("test", "other")] {
+        fixture.flags().set_flag(set(flag)).await.unwrap();
+    }
     fixture
         .flags()
         .set_flag(set(of("dev", "plain")))

@@ -4,6 +4,7 @@ use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
 use featureops_api::rpc::layer_service_client::LayerServiceClient;
 use featureops_api::rpc::segment_service_client::SegmentServiceClient;
 use featureops_proto::v1::condition::Operator;
+use featureops_proto::v1::import_flags_request::Conflicts;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
     Condition, Environment, ExportFlagsRequest, Flag, GetFlagRequest, ImportFlagsRequest,
@@ -399,20 +400,28 @@ async fn an_import_in_front_of_an_allocation_says_so() {
     document["flags"]["held"]["targeting"] = json!({ "fractional": [["off", 50], ["on", 50]] });
     document["flags"]["held-rules"]["targeting"] = json!({ "if": [{ "var": "vip" }, "on"] });
     document["flags"]["plain"]["targeting"] = json!({ "if": [true, "on"] });
-    let done = import(&fixture, &document.to_string(), false).await;
+
+    let mut client = EnvironmentServiceClient::new(fixture.channel.clone());
+    let mut request = ImportFlagsRequest {
+        parent: "environments/test".to_owned(),
+        document: document.to_string(),
+        ..ImportFlagsRequest::default()
+    };
+    let refused = client.import_flags(request.clone()).await.unwrap_err();
+    assert!(
+        refused.message().contains("flags.plain (made here)"),
+        "{refused:?}"
+    );
+
+    request.set_conflicts(Conflicts::Overwrite);
+    let mut request = tonic::Request::new(request);
+    let headers = request.metadata_mut();
+    headers.insert("featureops-confirm", "yes".parse().unwrap());
+    let done = client.import_flags(request).await.unwrap().into_inner();
     assert_eq!(done.changed, ["held", "held-rules", "plain"]);
-    let [replaced @ .., warning] = done.warnings.as_slice() else {
+    let [warning] = done.warnings.as_slice() else {
         panic!("{:?}", done.warnings)
     };
-    assert!(
-        replaced.len() == 3
-            && replaced
-                .iter()
-                .all(|replacement_warning| replacement_warning
-                    .message
-                    .starts_with("was made here")),
-        "{replaced:?}"
-    );
 
     assert_eq!(warning.path, "flags.held.targeting");
     assert!(

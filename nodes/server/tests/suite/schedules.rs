@@ -15,7 +15,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 use tonic_types::StatusExt as _;
 
-use crate::fixture::{Fixture, checkout, condition, evaluate, reached, set};
+use crate::fixture::{Fixture, checkout, condition, confirmed, evaluate, reached, set};
 
 fn schedules(fixture: &Fixture) -> ScheduleServiceClient<Channel> {
     ScheduleServiceClient::new(fixture.channel.clone())
@@ -163,7 +163,11 @@ async fn a_change_runs_automatically_when_it_is_due() {
     };
 
     smaller.variants.remove("off");
-    fixture.flags().set_flag(set(smaller)).await.unwrap();
+    fixture
+        .flags()
+        .set_flag(confirmed(set(smaller)))
+        .await
+        .unwrap();
     let failed = over(&fixture, "late").await;
     assert_eq!(failed.state(), State::Failed);
     assert!(

@@ -308,10 +308,10 @@ async fn clean_up(channel: &Channel, flags: &[SimulatedFlag]) -> u64 {
         }
 
         client
-            .archive_flag(v1::ArchiveFlagRequest {
+            .archive_flag(crate::fixture::confirmed(v1::ArchiveFlagRequest {
                 name: name.clone(),
                 ..Default::default()
-            })
+            }))
             .await
             .unwrap();
 

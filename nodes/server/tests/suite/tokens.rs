@@ -109,7 +109,7 @@ async fn list(fixture: &Fixture, secret: &str) -> Result<(), Status> {
 
 #[tokio::test]
 async fn from_the_first_token_on_every_caller_needs_one() {
-    let fixture = Fixture::start_set(closed).await;
+    let fixture = Fixture::start().await;
     list(&fixture, "").await.unwrap();
     let root = create(&fixture, "", token("root", &[Role::Admin]))
         .await

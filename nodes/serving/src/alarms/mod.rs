@@ -45,9 +45,14 @@ pub async fn raise_alarm(
         let tripped = state
             .flag(&environment, &flag)
             .is_some_and(|flag| flag.trip.is_some());
+        let undone = state
+            .rollout(&environment, &flag)
+            .and_then(|rollout| rollout.undone)
+            .is_some_and(|undo| undo.decision == done.decision);
         Some(RaiseAlarmResponse {
             decision: done.decision.clone(),
             tripped,
+            undone,
         })
     })
     .await

@@ -40,6 +40,7 @@ struct Alarm {
 struct Raised {
     decision: String,
     tripped: bool,
+    undone: bool,
 }
 
 /// The alarm in a body.
@@ -169,6 +170,7 @@ impl Sender<'_> {
         Ok(Raised {
             decision: raised.decision,
             tripped: raised.tripped,
+            undone: raised.undone,
         })
     }
 
@@ -188,8 +190,8 @@ impl Sender<'_> {
             };
 
             results.push(match raised {
-                Ok(Raised { tripped, decision }) => {
-                    serde_json::json!({"name": name, "tripped": tripped, "decision": decision})
+                Ok(Raised { tripped, undone, decision }) => {
+                    serde_json::json!({"name": name, "tripped": tripped, "undone": undone, "decision": decision})
                 }
                 Err(status) if code(&status) == ErrorCode::Tripped.as_str() => {
                     serde_json::json!({"name": name, "tripped": true})

@@ -2,10 +2,12 @@
 
 mod checkpoint;
 mod export_erasure;
+mod export_parts;
 mod export_volume;
 pub mod features;
 mod kafka_in;
 mod kafka_out;
+pub mod reset;
 mod rows;
 mod translate;
 mod warehouse;

@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use featureops_connectors::Result;
 use featureops_connectors::warehouse::Cell::{Integer, Number, Text, Time};
-use featureops_connectors::warehouse::{Table, date};
+use featureops_connectors::warehouse::Table;
 use featureops_core::publish::registry::DECIMAL_SCALE_DEFAULT;
 use featureops_core::replication::replica::Replica;
-use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::outbox_entry::Kind;
 use featureops_proto::log::{Batch, BatchReply, Entry, ExposureFact, Ingested, OutboxEntry};
@@ -21,34 +20,33 @@ use serde_json::{Map, Value};
 
 use crate::transport::stored_json;
 
-/// Paths and contents: one file per table and day of arrival.
-pub fn files(replica: &Replica, entries: &[Arc<OutboxEntry>]) -> Result<Vec<(String, Vec<u8>)>> {
+pub const TABLES: [&str; 7] = [
+    "accounts",
+    "decisions",
+    "exposures",
+    "gaps",
+    "outcomes",
+    "sign_ins",
+    "summaries",
+];
+
+/// One file for each table that the entries have rows of, with the table's name.
+pub fn files(
+    replica: &Replica,
+    entries: &[Arc<OutboxEntry>],
+) -> Result<Vec<(&'static str, Vec<u8>)>> {
+    let mut export = Export {
+        replica,
+        tables: BTreeMap::new(),
+        experiments: BTreeMap::new(),
+        metrics: BTreeMap::new(),
+    };
+    entries.iter().try_for_each(|entry| export.add(entry))?;
+
     let mut files = Vec::new();
-    for day in entries.chunk_by(|a, b| a.time_ms / DAY_MS == b.time_ms / DAY_MS) {
-        let (Some(first), Some(last)) = (day.first(), day.last()) else {
-            continue;
-        };
-        let mut export = Export {
-            replica,
-            tables: BTreeMap::new(),
-            experiments: BTreeMap::new(),
-            metrics: BTreeMap::new(),
-        };
-
-        day.iter().try_for_each(|entry| export.add(entry))?;
-        let file = format!(
-            "date={}/{}-{}-{}.parquet",
-            date(first.time_ms),
-            first.time_ms,
-            first.sequence,
-            last.sequence
-        );
-
-        for (name, table) in export.tables {
-            files.push((format!("{name}/{file}"), table.encode()?));
-        }
+    for (name, table) in export.tables {
+        files.push((name, table.encode()?));
     }
-
     Ok(files)
 }
 

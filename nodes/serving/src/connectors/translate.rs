@@ -12,7 +12,6 @@ use featureops_connectors::kafka::{Message, Offsets, Polled};
 use featureops_connectors::segment::Attributes;
 use featureops_core::ingest::validation::detail;
 use featureops_proto::log::Batch;
-use featureops_proto::log::event_log::Source;
 use featureops_proto::v1::Verdict;
 use featureops_state::connectors::KAFKA_IN;
 
@@ -104,7 +103,7 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
             }
 
             batches.push(batch);
-            if let Some(mut selected) = host.guards.select(host, sent, Source::Kafka) {
+            if let Some(mut selected) = host.guards.select(host, sent) {
                 add_attributes(host, &mut selected, &sources, &messages);
                 guarded.push((batches.len() - 1, selected));
             }

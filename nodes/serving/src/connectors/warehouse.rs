@@ -7,17 +7,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use featureops_connectors::Result;
-use featureops_connectors::warehouse::Settings;
+use featureops_connectors::warehouse::{Destination, Settings};
 use featureops_proto::log::OutboxEntry;
 use featureops_state::State;
 use featureops_state::connectors::WAREHOUSE;
 
 use super::checkpoint::{Checkpoint, POLL_INTERVAL};
 use super::export_erasure::Eraser;
+use super::export_parts::{BATCH_BYTES, Exported, Part};
 use super::{export_volume, rows};
 use crate::host::Host;
 
-const BATCH_BYTES: u64 = 2 << 20;
 /// An erasure waits until the events before it are in files.
 const ERASING_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -31,7 +31,8 @@ pub async fn run(host: &Host, checkpoint: &mut Checkpoint) -> Result<()> {
     let mut eraser = Eraser::default();
     loop {
         eraser.advance(host, destination, checkpoint).await?;
-        if checkpoint.value.writing <= checkpoint.value.delivered {
+        let is_interrupted = checkpoint.value.writing > checkpoint.value.delivered;
+        if !is_interrupted {
             let Some(last) = host
                 .replica
                 .read(|state| due(state, &host.connectors.settings.warehouse))
@@ -49,8 +50,6 @@ pub async fn run(host: &Host, checkpoint: &mut Checkpoint) -> Result<()> {
         let entries = host
             .replica
             .read(|state| entries_through(state, checkpoint.value.writing));
-        let replica = host.replica.clone();
-        let input = entries.clone();
         let node = host.replica.health().node;
         let blamed = |error| format!("node {node} cannot export: {error}");
 
@@ -62,11 +61,41 @@ pub async fn run(host: &Host, checkpoint: &mut Checkpoint) -> Result<()> {
         export_volume::mark(host, destination)
             .await
             .map_err(blamed)?;
-        for (path, bytes) in super::compute(move || rows::files(&replica, &input)).await? {
-            destination.put(&path, bytes).await.map_err(blamed)?;
+
+        let may_be_inherited =
+            is_interrupted && host.replica.read(|state| state.restored().is_some());
+        let exported = if may_be_inherited {
+            Exported::list(destination, &entries)
+                .await
+                .map_err(blamed)?
+        } else {
+            Exported::default()
+        };
+        for part in exported.parts(&entries) {
+            write(host, destination, part, &exported)
+                .await
+                .map_err(blamed)?;
         }
         checkpoint.acknowledge(&entries).await?;
     }
+}
+
+/// Writes the files of a part that the destination lacks.
+async fn write(
+    host: &Host,
+    destination: &Destination,
+    part: Part,
+    exported: &Exported,
+) -> Result<()> {
+    let Part { file, entries } = part;
+    let replica = host.replica.clone();
+    for (table, bytes) in super::compute(move || rows::files(&replica, &entries)).await? {
+        let path = format!("{table}/{file}");
+        if !exported.has(&path) {
+            destination.put(&path, bytes).await?;
+        }
+    }
+    Ok(())
 }
 
 /// The last sequence of the next batch, once it is old or large enough.

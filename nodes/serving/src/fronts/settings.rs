@@ -244,7 +244,7 @@ pub fn duration(text: &str) -> Parsed<Option<Duration>> {
 pub fn anonymous(text: &str) -> Parsed<Anonymous> {
     match text.trim() {
         "*" => Ok(Anonymous::Everywhere),
-        "none" => Ok(Anonymous::In(Vec::new())),
+        "none" => Ok(Anonymous::Nowhere),
         _ => environments(text).map(Anonymous::In),
     }
 }

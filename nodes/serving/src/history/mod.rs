@@ -44,6 +44,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 /// For one file.
 const DEADLINE: Duration = Duration::from_secs(300);
 const MAX_GAPS: usize = 20;
+/// The value of the setting `initial_history` with which a new cluster keeps no history.
+pub const OFF: &str = "off";
 const NEEDS_URL: &str = "a cluster needs a shared folder or S3 for its history; set one with 'featureops history set --url'";
 
 /// Opens the places that hold files. The empty root is the folder `history` in the data folder.
@@ -101,22 +103,11 @@ impl Store {
         if let Some(known) = self.opened.lock().get(root) {
             return Ok(Arc::clone(known));
         }
-        let opened = self.destination(&self.location(root))?;
+        let opened = destination(&self.warehouse, &self.location(root))?;
         self.opened
             .lock()
             .insert(root.to_owned(), Arc::clone(&opened));
         Ok(opened)
-    }
-
-    fn destination(&self, url: &str) -> Result<Arc<Destination>> {
-        let destination = Destination::new(&Settings {
-            url: url.to_owned(),
-            ..self.warehouse.clone()
-        });
-        destination
-            .map_err(|error| error.replace("warehouse.url", "the url"))?
-            .map(Arc::new)
-            .ok_or_else(|| "the url is empty".to_owned())
     }
 
     /// Checks a url before it is stored.
@@ -124,24 +115,43 @@ impl Store {
     /// # Errors
     /// Why files must not or cannot go there.
     pub fn check(&self, url: &str) -> Result<()> {
-        let bare = |url: &str| PathBuf::from(url.strip_prefix("file://").unwrap_or(url));
-        if !url.starts_with("s3://") && !bare(url).is_absolute() {
-            return Err("must be an absolute path or s3://bucket/prefix".to_owned());
-        }
-        let export = bare(&self.warehouse.url);
-        let export = if self.warehouse.url.starts_with("s3://") {
-            Ok(export)
-        } else {
-            std::path::absolute(export)
-        };
-        if export.is_ok_and(|export| bare(url).starts_with(export)) {
-            return Err(
+        check_url(&self.warehouse, url)
+    }
+}
+
+fn destination(warehouse: &Settings, url: &str) -> Result<Arc<Destination>> {
+    let destination = Destination::new(&Settings {
+        url: url.to_owned(),
+        ..warehouse.clone()
+    });
+    destination
+        .map_err(|error| error.replace("warehouse.url", "the url"))?
+        .map(Arc::new)
+        .ok_or_else(|| "the url is empty".to_owned())
+}
+
+/// Checks a url of the history, without calling its store.
+///
+/// # Errors
+/// Why files must not or cannot go there.
+pub fn check_url(warehouse: &Settings, url: &str) -> Result<()> {
+    let bare = |url: &str| PathBuf::from(url.strip_prefix("file://").unwrap_or(url));
+    if !url.starts_with("s3://") && !bare(url).is_absolute() {
+        return Err("must be an absolute path or s3://bucket/prefix".to_owned());
+    }
+    let export = bare(&warehouse.url);
+    let export = if warehouse.url.starts_with("s3://") {
+        Ok(export)
+    } else {
+        std::path::absolute(export)
+    };
+    if export.is_ok_and(|export| bare(url).starts_with(export)) {
+        return Err(
                 "is inside warehouse.url, whose files are never changed or deleted; choose another place"
                     .to_owned(),
             );
-        }
-        self.destination(url).map(drop)
     }
+    destination(warehouse, url).map(drop)
 }
 
 impl Files for Store {
@@ -297,24 +307,35 @@ pub async fn in_background<T: Send + 'static>(
         .map_err(|_| "the work crashed; see the node's log".to_owned())
 }
 
-/// Turns the history on in a single node that was just created.
+/// Whether the history has neither been turned on nor off, as in a cluster that an earlier release created.
+fn is_unset(state: &State) -> bool {
+    state.stored::<HistorySettings>(CLUSTER, HISTORY).is_none()
+}
+
+/// Whether several nodes share no place for the history, and nobody has chosen to do without one.
+#[must_use]
+pub fn awaits_place(host: &Host, state: &State) -> bool {
+    (is_unset(state) || state.records_history()) && lacks_url(host, state)
+}
+
+/// Gives a new cluster its history. `initial` is a url, [`OFF`], or empty for the data folder.
 ///
 /// # Errors
 /// The log did not take the setting.
-pub async fn enable(host: &Host) -> Result<()> {
-    if host.replica.read(|state| state.history_header().is_some()) {
+pub async fn begin(host: &Host, initial: &str) -> Result<()> {
+    if !host.replica.read(is_unset) {
         return Ok(());
     }
-    save(
-        host,
-        HISTORY,
-        &HistorySettings {
+
+    let settings = match initial {
+        OFF => HistorySettings::default(),
+        url => HistorySettings {
             enabled: true,
+            url: url.to_owned(),
             ..HistorySettings::default()
         },
-        ABSENT,
-    )
-    .await?;
+    };
+    save(host, HISTORY, &settings, ABSENT).await?;
     host.compiled().await;
     Ok(())
 }

@@ -80,7 +80,8 @@ pub(super) async fn run(host: Arc<Host>) {
                 now_ms / EXPIRY_INTERVAL_MS,
             );
 
-            let waiting = if leads && has_place {
+            // Without any file, an erasure needs no place.
+            let waiting = if leads && (has_place || state.history_newest_part().is_none()) {
                 erasure::due(state).count()
             } else {
                 0

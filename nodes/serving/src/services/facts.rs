@@ -100,7 +100,7 @@ impl Facts {
             .is_some_and(|log| log.replacing_load != 0);
 
         let guarded = (!is_replacing)
-            .then(|| host.guards.select(host, batch, envelope.source))
+            .then(|| host.guards.select(host, batch))
             .flatten()
             .map(|guarded| guarded.sent_by(grant.map(Arc::as_ref)));
 

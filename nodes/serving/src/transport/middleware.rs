@@ -247,8 +247,7 @@ impl Front {
                         *refusal
                     }
                     Ok(grant) => {
-                        lasts = streams
-                            .then(|| lasting::of(&host, &mut request, grant, self.is_proxied));
+                        lasts = streams.then(|| lasting::of(&host, &mut request, grant));
 
                         let answered =
                             self.answer_within(allowed, streams, json.as_ref(), request, &account);

@@ -6,9 +6,10 @@ use featureops_proto::v1::Consequences;
 pub const METADATA: &str = "featureops-consequences-bin";
 /// The response header that has them as JSON, in the JSON API.
 pub const JSON_HEADER: &str = "featureops-consequences";
-/// The request metadata that makes a node refuse a write with consequences, so that a person can be asked first.
+/// The request metadata that says for which consequences a node refuses a write.
 pub const CONFIRM: &str = "featureops-confirm";
-/// The values of [`CONFIRM`]: which consequences to ask about.
+/// The values of [`CONFIRM`]: for none, for the destructive ones, and for all.
+pub const CONFIRM_YES: &str = "yes";
 pub const CONFIRM_DESTRUCTIVE: &str = "destructive";
 pub const CONFIRM_ANY: &str = "any";
 /// The reason of that refusal.

@@ -18,6 +18,7 @@ pub fn name(dependent: &TokenDependent) -> String {
             words::time(dependent.time.as_ref())
         ),
         Kind::ChangeRequest => format!("the change request {id} in {environment}"),
+        Kind::Team => format!("the team {id}"),
         Kind::Relay | Kind::Unspecified => format!("the relay {}", dependent.name),
     }
 }
@@ -32,6 +33,7 @@ pub fn warnings(dependents: &[TokenDependent]) -> Vec<String> {
                 format!("{name}, will fail; cancel it, and schedule the change again")
             }
             Kind::ChangeRequest => format!("{name} can no longer be approved; submit it again"),
+            Kind::Team => format!("{name} loses a member or reviewer; add their successor to it"),
             Kind::Relay | Kind::Unspecified => {
                 format!("{name} gets no more changes; give it another token")
             }

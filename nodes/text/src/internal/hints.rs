@@ -4,7 +4,6 @@
 //! field of their own. A note on a result has an id instead, and its hint is listed here.
 
 use featureops_proto::internal::PRODUCTION;
-use featureops_proto::v1::result_metric::Role;
 use featureops_proto::v1::{ChangeReview, ExperimentResult, HygieneFinding, ResultNote};
 
 /// One reason why an experiment makes no automatic decision. The command line adds how to see the guardrail.
@@ -107,8 +106,7 @@ pub fn note(id: &str, text: &str) -> String {
 #[must_use]
 pub fn warning(result: &ExperimentResult, warning: &ResultNote) -> String {
     let metrics = result.metrics.iter().flat_map(|row| &row.metric);
-    let unstated =
-        metrics.filter(|metric| metric.role() == Role::Guardrail && metric.direction_assumed);
+    let unstated = metrics.filter(|metric| metric.direction_assumed);
 
     match Vec::from_iter(unstated).as_slice() {
         [only] if warning.id == super::result::NEEDS_DIRECTION => {

@@ -25,6 +25,20 @@ pub fn text(cell: &str) -> String {
     format!("\"{escape}{}\"", cell.replace('"', "\"\""))
 }
 
+/// An id, which readers join on, so it changes only where it must. A spreadsheet reads `+4930123` and `-17` as numbers.
+#[must_use]
+pub fn id(cell: &str) -> String {
+    let digits = cell.strip_prefix(['+', '-']).unwrap_or(cell);
+    let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());
+    let is_plain = !needs_escape(cell) && !cell.contains([',', ';', '"', '\t', '\r', '\n']);
+
+    if is_number || is_plain {
+        cell.to_owned()
+    } else {
+        text(cell)
+    }
+}
+
 /// A missing or unbounded number is an empty cell.
 #[must_use]
 pub fn number(value: impl Into<Option<f64>>) -> String {

@@ -3,7 +3,7 @@
 use featureops_proto::v1;
 
 use super::{Parser, RuleError, Token, quoted_unless_plain};
-use crate::format::share_text;
+use crate::format::{check_plain_share, share_text};
 use crate::span::parse_moment;
 
 impl Parser<'_> {
@@ -39,7 +39,13 @@ impl Parser<'_> {
     fn share_at(&mut self) -> Result<(Option<u32>, prost_types::Timestamp), RuleError> {
         let mut share = None;
         if matches!(self.ahead(1).token, Token::Word(word) if word.eq_ignore_ascii_case("at")) {
-            share = Some(self.weight()?);
+            let start = self.peek();
+            let basis_points = self.weight()?;
+            if matches!(start.token, Token::Number(_)) {
+                check_plain_share(basis_points).map_err(|error| self.error_at(start.at, error))?;
+            }
+
+            share = Some(basis_points);
             self.next = self.next.saturating_add(1);
         }
 

@@ -24,10 +24,10 @@ pub(super) struct MetricArgs {
     /// A further column to show, written as for --metric. Repeatable.
     #[arg(long, value_name = "METRIC", requires = "metric")]
     secondary: Vec<String>,
-    /// A column that must not get worse, as in cancelled or total:revenue,limit=2%. Repeatable.
+    /// A column that must not get worse, as in cancelled:lower or total:revenue,limit=2%. Repeatable.
     ///
-    /// As in `experiment run`, lower is better for a conversion or a count, and the limit is 5%. NAME or NAME=MARGIN makes a
-    /// guardrail of a --metric instead, with its direction and a default margin of 1%.
+    /// As in `experiment run`, it needs the option lower or higher unless it is revenue, and the limit is 5%. NAME or NAME=MARGIN
+    /// makes a guardrail of a --metric instead, with its direction and a default margin of 1%.
     #[arg(long, value_name = "METRIC")]
     guardrail: Vec<String>,
     /// A metric for which a decrease is an improvement.
@@ -152,7 +152,6 @@ impl MetricArgs {
         let name = column.metric_name();
         let usual_direction = match column.kind {
             _ if self.has_direction(&name) || self.has_metric(&name) => None,
-            "conversion" | "count" => Some(true),
             "revenue" => Some(false),
             _ => None,
         };
@@ -229,16 +228,18 @@ impl MetricArgs {
         Ok(all)
     }
 
-    /// The guardrails whose direction nobody chose.
-    pub fn assumed_directions(&self) -> Result<Vec<String>, Failure> {
+    /// Refuses a guardrail whose direction nobody chose.
+    pub fn check_directions(&self) -> Result<(), Failure> {
         let whole = self.as_definitions()?;
         let primary = whole.metric.first().map(|definition| name_in(definition));
-        let guardrails = whole.guardrail.iter().map(|text| name_in(text));
+        let mut guardrails = whole.guardrail.iter().map(|text| name_in(text));
 
-        Ok(guardrails
-            .filter(|name| !whole.has_direction(name) && Some(*name) != primary)
-            .map(str::to_owned)
-            .collect())
+        match guardrails.find(|name| !whole.has_direction(name) && Some(*name) != primary) {
+            Some(name) => Err(Failure::usage(format!(
+                "--guardrail {name}: say which way is better, with --lower-is-better {name} or --higher-is-better {name}"
+            ))),
+            None => Ok(()),
+        }
     }
 
     /// Turns `--cap` into a quantile of all users' totals, now that those are known.

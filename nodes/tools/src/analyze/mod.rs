@@ -16,12 +16,13 @@ mod summary;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use featureops_analysis::input::{Layout, Missing};
+use featureops_analysis::input::{Layout, Missing, Read};
 use featureops_analysis::report::Report;
 use featureops_analysis::{Method, Options, directions, discover, stats};
-use featureops_datafile::experiment::read_file;
+use featureops_datafile::experiment::read_file_with;
 use featureops_datafile::reading::{open, shown, text_within};
 use featureops_decision::analysis::bayes::Prior;
+use featureops_decision::finding::Finding;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render::yaml_text;
@@ -34,12 +35,14 @@ use featureops_text::internal::sheet;
 pub use segments::segments;
 use serde_json::{Value, json};
 
+use crate::user_rows::{RepeatCheck, USER_COLUMNS};
+
 const USUAL_MDE: f64 = 0.02;
 const USUAL_SRM_THRESHOLD: f64 = 0.001;
 
 #[derive(Debug, Default, Args)]
 #[command(after_help = "Examples:
-  featureops analyze users.csv --arm variant --control old --metric paid --secondary total:revenue --guardrail cancelled
+  featureops analyze users.csv --arm variant --control old --metric paid --secondary total:revenue --guardrail cancelled:lower
   featureops analyze cookie_cats.csv --arm version --control gate_30 --metric retention_7=retention_7:proportion
   featureops analyze events.csv --user-column user --arm variant --control A --metric spend=amount:mean \\
       --metric per_view=clicks:ratio/views --covariate spend_before --segment country --method sequential --horizon 40000
@@ -102,7 +105,7 @@ pub struct AnalyzeArgs {
     #[arg(long, default_value_t = 0.05)]
     alpha: f64,
     /// Minimum detectable effect, as a relative lift.
-    #[arg(long, value_name = "LIFT", default_value_t = USUAL_MDE, value_parser = format::parse_fraction)]
+    #[arg(long, value_name = "LIFT", default_value_t = USUAL_MDE, value_parser = format::parse_lift)]
     mde: f64,
     /// Print the table as CSV, with the rows of each --segment.
     #[arg(long, conflicts_with_all = ["stats", "golden"])]
@@ -279,6 +282,28 @@ pub fn print_value(
     print(&text)
 }
 
+/// Reads the file. If each row counts as a user, the finding says that some user has several.
+fn read_rows(
+    file: &Path,
+    layout: &Layout,
+    table_args: &TableArgs,
+) -> Result<(Read, Option<Finding>), Failure> {
+    let is_row_a_user = layout.unit.is_none();
+    let mut options = table_args.options();
+    if is_row_a_user {
+        options.first_of = USER_COLUMNS;
+    }
+
+    let mut check = RepeatCheck::default();
+    let read = read_file_with(file, layout, &options, &mut |table| {
+        if is_row_a_user {
+            check.add_batch(table, &layout.arm);
+        }
+    })?;
+
+    Ok((read, check.finding()))
+}
+
 pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
     if let Some(folder) = &args.golden {
         return run_golden(output, folder);
@@ -295,6 +320,7 @@ pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
     };
 
     let mut layout = args.layout()?;
+    args.metrics.check_directions()?;
     let can_adjust =
         args.method != Method::Exact && layout.metrics.iter().any(|metric| metric.kind.adjusts());
     if !args.covariate.is_empty() && !can_adjust {
@@ -303,24 +329,14 @@ pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
         );
     }
 
-    let read = read_file(file, &layout, &args.table.options())?;
+    let (read, repeated_users) = read_rows(file, &layout, &args.table)?;
     args.metrics.place_cap(&mut layout, &read);
 
-    let assumed = args.metrics.assumed_directions()?;
     let mut report = Report::of(&read, &layout, &args.options())?;
-    if layout.unit.is_none() {
-        if !crate::user_rows::can_be_read_again(file) {
-            progress_line(
-                "note: a pipe is not checked for repeated users; if a user can have several rows, add --user-column",
-            );
-        }
-        let finding = crate::user_rows::check(file, &layout.arm, args.table.options())
-            .map_err(|message| Failure::usage(format!("{}: {message}", shown(file))))?;
-        report.hygiene.extend(finding);
-    }
+    report.hygiene.extend(repeated_users);
 
     // This also writes the verdicts anew, with all findings.
-    directions::add_to(&mut report, &assumed, &args.options())?;
+    directions::add_to(&mut report, &args.options())?;
     if report.mismatches() && args.share.iter().any(|share| !share.contains(['%', '.'])) {
         progress_line(
             "note: a whole number in --share is a weight; for a percentage, write ARM=10%",
@@ -334,10 +350,10 @@ pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
         value.insert("discovered".to_owned(), discover::json(found));
     }
     if args.csv {
-        print_csv(&report, &assumed, found.as_ref())?;
+        print_csv(&report, found.as_ref())?;
     } else {
         print_value(output, &value, |page| {
-            show::of_file(page, &report, &assumed);
+            show::of_file(page, &report);
             if let Some(found) = &found {
                 segments(page, found);
             }
@@ -353,7 +369,6 @@ pub fn run(output: Option<Output>, args: &AnalyzeArgs) -> Result<(), Failure> {
 /// Prints the table, or the segments that a search found. Warnings go to standard error.
 fn print_csv(
     report: &Report<'_>,
-    assumed: &[String],
     found: Option<&featureops_proto::v1::SegmentSearch>,
 ) -> Result<(), Failure> {
     for finding in &report.hygiene {
@@ -363,7 +378,7 @@ fn print_csv(
         return segments::print_csv(search);
     }
 
-    let groups = result_table::of_file(report, assumed);
+    let groups = result_table::of_file(report);
     print(&sheet::of_metrics(
         groups
             .iter()

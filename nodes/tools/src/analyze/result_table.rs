@@ -121,11 +121,7 @@ fn compared_cell(report: &Report<'_>, line: &Line<'_>) -> MetricCell {
 }
 
 /// `lines` compare each variant with control under one metric.
-fn metric_result(
-    report: &Report<'_>,
-    lines: &[Line<'_>],
-    assumed: &[String],
-) -> Option<MetricResult> {
+fn metric_result(report: &Report<'_>, lines: &[Line<'_>]) -> Option<MetricResult> {
     let first = lines.first()?;
     let metric = first.metric;
     let role = match metric.guardrail {
@@ -154,7 +150,6 @@ fn metric_result(
             role: role.into(),
             form: form.into(),
             lower_is_better: metric.lower_is_better,
-            direction_assumed: assumed.contains(&metric.name),
             limit: metric.guardrail.unwrap_or_default(),
             ..ResultMetric::default()
         }),
@@ -164,9 +159,7 @@ fn metric_result(
 }
 
 /// A file's metrics in the form of a live result: for all users first, and then for each segment.
-///
-/// `assumed` names the guardrails whose direction nobody chose.
-pub(super) fn of_file(report: &Report<'_>, assumed: &[String]) -> Vec<(String, Vec<MetricResult>)> {
+pub(super) fn of_file(report: &Report<'_>) -> Vec<(String, Vec<MetricResult>)> {
     let group = |lines: &[Line<'_>]| {
         let name = match lines.first().and_then(|line| line.segment) {
             Some((column, value)) => format!("{column} = {value}"),
@@ -177,7 +170,7 @@ pub(super) fn of_file(report: &Report<'_>, assumed: &[String]) -> Vec<(String, V
         (
             name,
             by_metric
-                .filter_map(|metric_lines| metric_result(report, metric_lines, assumed))
+                .filter_map(|metric_lines| metric_result(report, metric_lines))
                 .collect(),
         )
     };

@@ -34,15 +34,15 @@ pub fn table_with_note(page: &mut Page, report: &Report<'_>, note: Option<&str>)
     });
 }
 
-/// Writes a file's report, with the table of a live result. `assumed` names the guardrails whose direction nobody chose.
-pub(super) fn of_file(page: &mut Page, report: &Report<'_>, assumed: &[String]) {
+/// Writes a file's report, with the table of a live result.
+pub(super) fn of_file(page: &mut Page, report: &Report<'_>) {
     // That table has no place for the chance to win and the risk.
     if report.method == Method::Bayes {
         return table(page, report);
     }
 
     describe(page, report, |page| {
-        if let Some((_, metrics)) = result_table::of_file(report, assumed).first() {
+        if let Some((_, metrics)) = result_table::of_file(report).first() {
             result_table::table(page, metrics, &level(report.alpha));
         }
     });

@@ -21,7 +21,7 @@ use crate::analyze::print_value;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
-  featureops bandit simulate --arms .04,.05,.06 --horizon 20000 --seeds 100 --control-floor 500")]
+  featureops bandit simulate --arms .04,.05,.06 --horizon 20000 --seeds 100 --control-floor 5%")]
 pub struct SimulateArgs {
     /// Each variant's conversion rate; the first is control.
     #[arg(
@@ -48,11 +48,11 @@ pub struct SimulateArgs {
         hide_possible_values = true
     )]
     policy: Policy,
-    /// Minimum traffic to control, in percent or basis points. A live experiment keeps 5% by default.
-    #[arg(long, value_name = "SHARE", default_value_t = 0, value_parser = render::parse_share)]
+    /// Minimum traffic to control, such as 5%. A live experiment keeps 5% by default.
+    #[arg(long, value_name = "SHARE", default_value = "0%", value_parser = render::parse_share)]
     control_floor: u32,
-    /// The most traffic for all other variants together, in percent or basis points.
-    #[arg(long, value_name = "SHARE", default_value_t = 10_000, value_parser = render::parse_share)]
+    /// The most traffic for all other variants together.
+    #[arg(long, value_name = "SHARE", default_value = "100%", value_parser = render::parse_share)]
     new_arm_cap: u32,
     /// Share of users who are assigned at random [default: 10% for epsilon-greedy, otherwise 1%].
     #[arg(long, value_name = "SHARE", value_parser = parse_exploration)]

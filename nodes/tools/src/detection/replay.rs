@@ -8,6 +8,7 @@ use featureops_detection::Moments;
 use featureops_guard::Measured;
 use featureops_guard::backtest::{self, Backtest, Step};
 use featureops_plot::charts::{Panel, lines};
+use featureops_proto::internal::series::has_known_direction;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GuardAction, GuardArm, GuardReading, GuardRule};
 use featureops_terminal::failure::Failure;
@@ -32,16 +33,19 @@ const SHOWN_METRICS: usize = 3;
 
 #[derive(Debug, Args)]
 #[command(after_help = "Example:
-  featureops guardrail replay rollout.csv --control off --higher conversion")]
+  featureops guardrail replay rollout.csv --control off --higher conversion --lower errors")]
 pub struct ReplayArgs {
     /// A table with the columns minute, arm, metric, n, sum and sum_squares, or - for standard input.
     file: PathBuf,
     /// The variant that the others are compared with.
     #[arg(long, value_name = "VARIANT")]
     control: String,
-    /// A metric for which higher is better. Repeatable [default: lower is better].
+    /// A metric for which higher is better. Repeatable.
     #[arg(long, value_name = "METRIC", value_delimiter = ',')]
     higher: Vec<String>,
+    /// A metric for which lower is better. Repeatable. Every metric needs a direction, except NAME.error and durations.
+    #[arg(long, value_name = "METRIC", value_delimiter = ',')]
+    lower: Vec<String>,
     /// The tolerated regression, in percent of the control mean.
     #[arg(long, value_name = "PERCENT", default_value = "5", value_parser = parse_margin)]
     margin: f64,
@@ -124,6 +128,24 @@ fn usual_step(times: &[i64]) -> f64 {
         .map_or(1.0, |step| *step as f64 / per_minute)
 }
 
+/// Refuses a metric that has no direction, or both.
+fn check_directions(metrics: &Names, args: &ReplayArgs) -> Result<(), String> {
+    for name in args.higher.iter().chain(&args.lower) {
+        metrics.require("metric", name)?;
+    }
+
+    let is_unclear = |name: &&String| match (args.higher.contains(name), args.lower.contains(name))
+    {
+        (false, false) => !has_known_direction(name),
+        (is_higher, is_lower) => is_higher && is_lower,
+    };
+    metrics.0.keys().find(is_unclear).map_or(Ok(()), |name| {
+        Err(format!(
+            "has the metric '{name}'; say which way is better, with either --lower {name} or --higher {name}"
+        ))
+    })
+}
+
 impl Recording {
     fn read(args: &ReplayArgs) -> Result<Self, String> {
         let mut table = args.files.open(&args.file, &COLUMNS)?;
@@ -188,9 +210,7 @@ impl Recording {
         );
 
         let control = arms.require("variant", &args.control)?;
-        for name in &args.higher {
-            metrics.require("metric", name)?;
-        }
+        check_directions(&metrics, args)?;
         if !(2..=MAX_ARMS).contains(&arms.0.len()) {
             return Err(format!(
                 "needs 2 to {MAX_ARMS} variants, but has {}",

@@ -17,7 +17,6 @@ use featureops_datafile::Table;
 use featureops_evaluation::events::{EventReader, Reading, nested, with_list_fields};
 use featureops_history::tables::coverage::needed_properties;
 use featureops_history::tables::layouts::{has_property, with_empty_columns};
-use featureops_proto::log::event_log::Source;
 use featureops_proto::v1::replacement::Rows;
 use featureops_proto::v1::{self, Outcome};
 use featureops_proto::{Collection, id_of, timestamp, unix_ms};
@@ -166,11 +165,7 @@ impl Named {
         let flattened = with_list_fields(&event.attributes);
         let properties = |name: &str| nested(flattened.as_ref().unwrap_or(&event.attributes), name);
         for metric_reader in &mut self.readers {
-            // As from Kafka, an absent value is not 1.
-            match metric_reader
-                .reader
-                .read(Source::Kafka, event.value, &properties)
-            {
+            match metric_reader.reader.read(event.value, &properties) {
                 Reading::MissingValue if metric_reader.reader.is_plain() && needs_value => {
                     return Err(format!(
                         "has no value, which the metric {} needs; fill the column value, or name yours with --value-column",

@@ -231,16 +231,11 @@ fn open(args: &UpliftArgs) -> Result<(Table, Layout), String> {
 
     let mut options = featureops_datafile::Options {
         expected,
+        only_expected: !model.features.is_empty(),
         ..args.table.options()
     };
-
-    // The user's column is needed too, and a pipe cannot be asked for its name beforehand.
-    if !model.features.is_empty() && user_rows::can_be_read_again(&args.file) {
-        let user_name = user_rows::peek_user_column(&args.file, &options)?;
-        options
-            .expected
-            .extend(user_name.filter(|_| args.user_column.is_none()));
-        options.only_expected = true;
+    if args.user_column.is_none() {
+        options.first_of = user_rows::USER_COLUMNS;
     }
 
     let table = Table::open(&args.file, &options)?;

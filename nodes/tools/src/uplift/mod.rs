@@ -13,6 +13,7 @@ use featureops_terminal::render;
 use featureops_terminal::session::progress;
 use featureops_terminal::settings::Output;
 use featureops_terminal::table_args::{TableArgs, in_file};
+use featureops_text::internal::sheet;
 use featureops_text::rule::describe_rule;
 use featureops_uplift::{Fit, Score};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -82,9 +83,13 @@ fn write_scores(
     scores: &[Score],
     ids: Option<&(String, Vec<String>)>,
 ) -> csv::Result<()> {
-    let mut writer = csv::Writer::from_path(path)?;
+    // `sheet::id` quotes the only cells that can need it.
+    let mut writer = csv::WriterBuilder::new()
+        .quote_style(csv::QuoteStyle::Never)
+        .from_path(path)?;
     let header = ["uplift", "propensity", "look_alike", "targeted"];
-    writer.write_record(header.into_iter().chain(ids.map(|(name, _)| name.as_str())))?;
+    let id_name = ids.map(|(name, _)| sheet::id(name));
+    writer.write_record(header.into_iter().chain(id_name.as_deref()))?;
 
     for (position, score) in scores.iter().enumerate() {
         let cells = (
@@ -94,7 +99,7 @@ fn write_scores(
             u8::from(score.targeted),
         );
         match ids.and_then(|(_, ids)| ids.get(position)) {
-            Some(id) => writer.serialize((cells, id))?,
+            Some(id) => writer.serialize((cells, sheet::id(id)))?,
             None => writer.serialize(cells)?,
         }
     }

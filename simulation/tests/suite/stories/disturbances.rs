@@ -7,8 +7,9 @@ use super::{assert_says, unwrapped};
 
 fn play(steps: impl FnOnce(&Story, &Person<'_>) + Send) {
     Story::play(1, |story| {
-        let operator = story.operator();
-        operator.run("metric set purchase --kind proportion");
+        // The dry runs are under test. The other commands only prepare something that can be disturbed.
+        let operator = story.operator().confirming();
+        operator.run("metric set purchase --kind proportion --direction higher");
         operator.run("flag create wallet");
         steps(story, &operator);
     });
@@ -156,13 +157,14 @@ fn a_guardrail_that_watches_something_else_is_named() {
 #[test]
 fn a_rollback_to_the_variant_of_a_ramp_is_named() {
     const LOST: &str = "'on' is under test";
-    play(|_, operator| {
+    play(|story, operator| {
         operator.run(&format!("flag set wallet --update {RAMP}"));
         assert_warns(operator, "flag set wallet --update --safe on", LOST);
 
-        operator.run(&format!(
-            "flag set cart --type boolean --variant on=true --variant off=false --default off {RAMP}"
-        ));
+        let cart = r#"{"type": "VALUE_TYPE_BOOLEAN", "variants": {"on": true, "off": false}, "defaultVariant": "off", "safeVariant": null}"#;
+        let path = story.file("cart.json", cart);
+        operator.run(&format!("flag set cart --file {path}"));
+        operator.run(&format!("flag set cart --update {RAMP}"));
         let guard =
             |control: &str| format!("guardrail set cart --metric purchase --control {control}");
         assert_omits(operator, &guard("off"), "under test");

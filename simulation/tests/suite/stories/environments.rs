@@ -309,7 +309,7 @@ fn a_copy_brings_named_users_only_on_request() {
 const PROMOTE: &str = "environment promote --from staging --to production --flag cart";
 
 #[test]
-fn a_copy_of_a_stopped_flag_says_that_it_is_not_stopped() {
+fn a_copy_of_a_stopped_flag_is_refused() {
     with_cart(|_, admin| {
         let staging = admin.working_in("staging");
         admin.run("flag off cart");
@@ -320,6 +320,7 @@ fn a_copy_of_a_stopped_flag_says_that_it_is_not_stopped() {
         let request = format!("change submit --reason test --dry-run -- {PROMOTE}");
         assert_says(&admin.run(&request), warning);
         assert_says(&admin.attempt(PROMOTE).stderr, warning);
+        assert_eq!(variant(admin, "production", "cart", "ada"), "off");
     });
 }
 
@@ -369,7 +370,9 @@ fn a_copy_of_an_imported_flag_replaces_what_it_says() {
         admin.working_in("staging").run(&import);
         admin.run("flag set banner --update --client --owner shop");
 
-        admin.run("environment promote --from staging --to production --flag banner");
+        admin.run(
+            "environment promote --from staging --to production --flag banner --keep-labels=false",
+        );
         let copy = flag(admin, "production", "banner");
         assert_eq!((copy.for_clients, copy.owner.as_str()), (false, ""));
     });
@@ -404,7 +407,7 @@ fn a_guardrail_follows_the_direction_of_its_metric() {
     Story::play(1, |story| {
         let operator = story.operator();
         operator.run("flag create cart");
-        operator.run("metric set refund --kind proportion");
+        operator.run("metric set refund --kind proportion --direction higher");
         operator.run("guardrail set cart --metric refund");
         let is_higher_better =
             || operator.json("guardrail get cart")["rules"][0]["higherIsBetter"].as_bool();
@@ -435,7 +438,7 @@ fn a_copy_names_the_shared_rule_that_differs() {
         set_age("production", 21);
         set_age("staging", 18);
         admin.working_in("staging").run(
-            r#"flag set cart --type boolean --variant on=true --variant off=false --default off --targeting '{"if": [{"$ref": "adult"}, "on", "off"]}'"#,
+            r#"flag set cart --yes --type boolean --variant on=true --variant off=false --default off --targeting '{"if": [{"$ref": "adult"}, "on", "off"]}'"#,
         );
 
         let warning = "The shared rule adult is different in production";
@@ -446,7 +449,7 @@ fn a_copy_names_the_shared_rule_that_differs() {
 }
 
 #[test]
-fn a_copy_says_that_its_rollout_stays_behind() {
+fn a_copy_that_would_leave_its_rollout_behind_is_refused() {
     with_cart(|_, admin| {
         let staging = admin.working_in("staging");
         staging.run("rollout start cart --stages 25,100 --by-time");
@@ -455,6 +458,7 @@ fn a_copy_says_that_its_rollout_stays_behind() {
         let request = format!("change submit --reason test --dry-run -- {PROMOTE}");
         assert_says(&admin.run(&request), warning);
         assert_says(&admin.attempt(PROMOTE).stderr, warning);
+        assert_eq!(flag(admin, "production", "cart").rules, []);
     });
 }
 

@@ -81,6 +81,8 @@ fn draw_update(rng: &mut StdRng) -> String {
     roles
         + if kind == 0 && rng.random_bool(0.4) {
             "--in staging"
+        } else if kind == 0 {
+            "--in '*'"
         } else {
             ""
         }
@@ -97,7 +99,7 @@ fn no_update_widens_a_scope_unannounced() {
             let mut before = rights(story, &holder);
             for _ in 0..40 {
                 let update = draw_update(&mut rng);
-                let output = admin.attempt(&format!("token update holder {update}"));
+                let output = admin.attempt(&format!("token update holder {update} --yes"));
                 let after = rights(story, &holder);
                 let context = format!("seed {seed}, {update}: {before:?} -> {after:?} {output:?}");
 
@@ -165,7 +167,7 @@ fn someone_on_call_operates_every_teams_flags_and_edits_only_their_own() {
 
         assert_eq!(rights(story, &holder), usual);
 
-        admin.run("token update holder --role view --role operate@staging/teams");
+        admin.run("token update holder --role view --role operate@staging/teams --in '*' --yes");
         let mut changes = rights(story, &holder);
         changes.retain(|(action, ..)| *action != "read");
         assert_eq!(

@@ -60,7 +60,7 @@ fn a_token_in_use_fails_a_check_two_weeks_before_it_expires() {
 }
 
 #[test]
-fn only_a_person_deletes_an_environment_and_is_warned_if_it_is_in_use() {
+fn only_a_person_deletes_an_environment_and_not_while_it_is_in_use() {
     Story::play(1, |story| {
         let admin = story.operator().invite("admin", "--role admin");
         admin.run("environment set japan");
@@ -90,6 +90,7 @@ fn only_a_person_deletes_an_environment_and_is_warned_if_it_is_in_use() {
             unwrapped(&admin.attempt("environment delete japan").stderr)
                 .contains("in use, with 1 request in the last day and 1 application token")
         );
+        assert!(admin.run("environment list").contains("japan"));
     });
 }
 

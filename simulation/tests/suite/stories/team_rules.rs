@@ -19,7 +19,7 @@ fn one_person_cannot_keep_an_experiments_autopilot() {
             let kept = author.attempt(&format!("autonomy set cart --growth {level}"));
             assert_says(&kept.stderr, "requires approval");
         }
-        author.run("autonomy set cart --protection recommend");
+        author.run("autonomy set cart --protection recommend --yes");
         assert_says(&author.run("autonomy get cart"), "growth A5");
 
         author.run("experiment stop cart-test");
@@ -109,7 +109,7 @@ fn an_agent_with_a_persons_token_raises_nothing_that_is_held() {
         for flag in ["wallet", "banner", "search"] {
             admin.run(&format!("flag create {flag}"));
         }
-        admin.run("rollout start search --by-time --stages 30:1h,100 --on-harm undo");
+        admin.run("rollout start search --by-time --stages 30:1h,100");
         admin.run("alarm search --source pager --reason errors");
 
         let address = mcp::start_server(story, &developer);

@@ -203,7 +203,7 @@ fn a_timed_change_applies_whole_or_not_at_all() {
         }
         operator.run("change submit --id first --reason test --at +5h -- flag on a + flag on b");
         operator.run("change submit --id second --reason test --at +5h -- flag on c + flag on d");
-        operator.run("flag archive b");
+        operator.run("flag archive b --yes");
         let listed = operator.json("schedule list --flag d");
         let [part] = listed["schedules"].as_array().unwrap().as_slice() else {
             panic!("{listed}")

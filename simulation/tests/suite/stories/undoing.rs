@@ -178,7 +178,7 @@ fn cancelling_turns_the_flag_off_again_and_keeps_a_colleagues_exclusion() {
         operator.run(&format!("flag on f --for {TEAM}"));
         operator.run("flag force f --unit user-1 --variant on");
         operator.run("flag off f");
-        operator.run("rollout start f --by-time");
+        operator.run("rollout start f --by-time --yes");
         operator.run(&format!("flag off f --for {SPAIN}"));
         operator.run("rollout cancel f");
         assert_eq!(count_on(&crowd(operator), |_| true), 0);
@@ -197,7 +197,7 @@ fn cancelling_leaves_out_a_rule_whose_segment_is_gone() {
         operator.run("flag on f --for 'in-segment(teams)'");
         operator.run(&format!("flag on f --for {SPAIN}"));
         operator.run("flag off f");
-        operator.run("rollout start f --by-time");
+        operator.run("rollout start f --by-time --yes");
         operator.run("segment delete teams");
         operator.run("rollout cancel f");
         operator.run("flag on f --restore");

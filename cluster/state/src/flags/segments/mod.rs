@@ -119,7 +119,7 @@ fn named_by(condition: &Condition) -> impl Iterator<Item = &str> {
     values.iter().filter_map(string_of)
 }
 
-fn named_by_flag(flag: &Flag) -> impl Iterator<Item = &str> {
+pub(crate) fn named_by_flag(flag: &Flag) -> impl Iterator<Item = &str> {
     flag.rules
         .iter()
         .flat_map(|rule| &rule.conditions)

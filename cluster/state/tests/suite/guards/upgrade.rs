@@ -7,7 +7,7 @@ use featureops_state::FEATURE_LEVEL;
 
 use super::pauses::{change_rollout, start_rollout};
 use super::*;
-use crate::driver::{human, stop};
+use crate::driver::{exposure, human, stop, user};
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -75,6 +75,44 @@ fn an_experiment_keeps_its_users_and_gets_todays_rules_if_it_has_phases() {
             "{detail}"
         );
     }
+}
+
+#[test]
+fn an_exclusion_waits_for_the_raise_which_ends_the_phase_of_a_flag_that_is_off() {
+    let mut driver = Driver::at_level(10);
+    let number = driver.run("e", |_| {});
+    let enrolled = exposure(number, 1, user(1), driver.now_ms);
+    driver.send(|batch| batch.exposures.push(enrolled));
+
+    let flag = driver.state.flag("production", "checkout").unwrap();
+    let set = |rules: &[v1::Rule], disabled: bool| {
+        let flag = Some(v1::Flag {
+            rules: rules.to_vec(),
+            disabled,
+            ..flag.clone()
+        });
+        let etag = String::new();
+        Command::SetFlag(log::SetFlag { flag, etag })
+    };
+    let entry = |command| log::Entry {
+        command: Some(command),
+        ..Default::default()
+    };
+    let rule = v1::Rule {
+        id: "out".to_owned(),
+        serve: Some(Serve::Variant("off".to_owned())),
+        ..Default::default()
+    };
+    let exclusion = entry(set(&[rule], false));
+    assert!(!driver.state.can_store(&exclusion));
+    assert!(driver.state.can_store(&entry(set(&[], true))));
+
+    driver.done(set(&[], true));
+    driver.raise(FEATURE_LEVEL);
+    assert!(driver.state.can_store(&exclusion));
+    driver.done(set(&[], false));
+    let reopened = driver.state.flag("production", "checkout").unwrap();
+    assert_eq!(reopened.allocation.unwrap().generation, 2);
 }
 
 #[test]

@@ -182,7 +182,19 @@ impl Catalog {
             ));
         }
 
-        let (metric, is_new) = match self.stored(name).filter(|metric| options.allow(metric)) {
+        // A metric without a direction is still the one that was meant. The node then asks for its direction.
+        let undirected = Options {
+            direction: None,
+            ..options
+        };
+        let fits = |metric: &&Metric| {
+            if role == Role::Guardrail && metric.direction_assumed {
+                undirected.allow(metric)
+            } else {
+                options.allow(metric)
+            }
+        };
+        let (metric, is_new) = match self.stored(name).filter(fits) {
             Some(metric) => (metric.clone(), false),
             None => self.equal_or_new(name, &options, role)?,
         };
@@ -226,13 +238,11 @@ impl Catalog {
     ) -> Result<(Metric, bool), Failure> {
         let direction = match (options.direction, role, options.suffix) {
             (Some(direction), ..) => direction,
-            (None, Role::Guardrail, "sum") => {
-                let message = format!(
-                    "--guardrail {event}: say which way is better, with sum,lower or sum,higher"
-                );
-                return Err(Failure::usage(message));
+            (None, Role::Guardrail, "" | "count" | "sum") => {
+                let message = format!("--guardrail {event}: say which way is better");
+                let hint = format!("add the option lower or higher, as in {event}:lower");
+                return Err(Failure::usage(message).note(hint));
             }
-            (None, Role::Guardrail, "" | "count") => Direction::LowerIsBetter,
             (None, ..) => Direction::HigherIsBetter,
         };
 
@@ -247,6 +257,7 @@ impl Catalog {
 
         let is_equal = |metric: &&Metric| {
             is_plain(metric)
+                && !(role == Role::Guardrail && metric.direction_assumed)
                 && (metric.event_name(), metric.kind, &metric.value_property)
                     == (event, wanted.kind, &wanted.value_property)
                 && is_lower_better(metric) == is_lower_better(&wanted)
@@ -347,7 +358,7 @@ mod tests {
                 "share of users with the event 'page:view'; higher",
             ),
             (
-                "error:count,limit=2%",
+                "error:count,lower,limit=2%",
                 Role::Guardrail,
                 "error-count",
                 "'error' events per user; lower",
@@ -399,6 +410,7 @@ mod tests {
                 "'limit=5%' is not a valid option",
             ),
             ("wait:sum", Role::Guardrail, "which way is better"),
+            ("refund", Role::Guardrail, "which way is better"),
             ("purchase", Role::Guardrail, "named twice"),
             ("purchase", Role::Primary, "with a window of 7d"),
             (":count", Role::Primary, "name an event"),

@@ -35,7 +35,7 @@ use crate::{change, event, metric};
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   featureops experiment run checkout --metric purchase
-  featureops experiment run checkout --metric purchase --secondary purchase:revenue --guardrail refund
+  featureops experiment run checkout --metric purchase --secondary purchase:revenue --guardrail refund:lower
   featureops experiment run checkout --metric purchase --for 'country = \"DE\"' --share 20%
   featureops experiment run banner --metric 'Order Completed:revenue=total' --window 3d --autopilot
 
@@ -43,7 +43,7 @@ EVENT is a metric's key, or the name of an event. For an event, a metric is defi
 follow a colon, separated by commas:
   revenue, sum   the total of the events' values per user; revenue=PROPERTY reads a property instead
   count          events per user
-  lower, higher  which way is better [default: higher, but lower for a guardrail's rate or count]
+  lower, higher  which way is better. A guardrail needs one, unless it is revenue [default: higher]
   limit=2%       for a guardrail, the regression that it tolerates [default: 5%]
 
 The flag's default variant is control. Repeating the command while the experiment runs changes nothing. With -o json it
@@ -137,7 +137,7 @@ pub async fn run(session: &Session, args: &RunArgs) -> Result<(), Failure> {
         .transpose()?;
 
     let mut catalog = choose_metrics(session, args, earlier).await?;
-    let telemetry = Box::pin(telemetry::choose(session, args, &mut catalog)).await?;
+    let telemetry = Box::pin(telemetry::choose(session, args, earlier, &mut catalog)).await?;
     let segment = match &args.audience {
         Some(conditions) => Some(Box::pin(audience::segment(session, conditions)).await?),
         None => None,
@@ -300,7 +300,7 @@ fn definition(
             .min_duration
             .map(seconds)
             .or(earlier.min_duration_seconds),
-        duration_seconds: args.duration.map_or(0, seconds),
+        duration_seconds: args.duration.map_or(earlier.duration_seconds, seconds),
         holdouts: if args.holdout.is_empty() {
             &earlier.holdouts
         } else {

@@ -7,17 +7,14 @@ use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{self, Experiment};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
+use featureops_terminal::render::parse_share;
 use featureops_terminal::session::Session;
 use featureops_text::format::{key_of, share_text};
 
 use crate::listing::{MAX_LISTED, read_pages};
 
 pub fn parse(text: &str) -> Result<u32, String> {
-    // A plain number is in basis points, so 20 would enroll 0.2%.
-    if let Ok(number @ 1..=100) = text.parse::<u32>() {
-        return Err(format!("needs a percent sign, as in {number}%"));
-    }
-    match crate::layer::parse_share(text)? {
+    match parse_share(text)? {
         0 => Err("must be above 0%, or no user would take part".to_owned()),
         basis_points => Ok(basis_points),
     }

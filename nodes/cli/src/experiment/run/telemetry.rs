@@ -1,10 +1,11 @@
-//! Tells an experiment's guardrails on telemetry from those on events, and adds the environment's defaults.
+//! Tells an experiment's guardrails on telemetry from those on events, and adds those of a repeated test and the defaults.
 
 use featureops_guard::suggest::with_defaults;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{self, GuardRule};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::Session;
+use featureops_text::format::key_of;
 
 use super::RunArgs;
 use super::metrics::{Catalog, Role};
@@ -26,6 +27,7 @@ async fn is_received(session: &Session, metric: &str) -> bool {
 pub async fn choose(
     session: &Session,
     args: &RunArgs,
+    earlier: Option<&v1::Experiment>,
     catalog: &mut Catalog,
 ) -> Result<Vec<GuardRule>, Failure> {
     let mut chosen = Vec::new();
@@ -48,14 +50,20 @@ pub async fn choose(
         }
     }
 
-    let defaults = if args.no_default_guardrails {
-        Vec::new()
-    } else {
-        guardrail::settings(session).await?.effective_rules
+    let request = v1::GetGuardSettingsRequest {
+        parent: session.parent(),
+        experiment: earlier
+            .map(|experiment| key_of(&experiment.name).to_owned())
+            .unwrap_or_default(),
     };
+    let settings = session.read(request).await?;
+    let mut repeated = settings.experiment_rules;
+    let mut defaults = featureops_analysis::run::default_guardrails(settings.effective_rules);
+    if args.no_default_guardrails {
+        repeated.retain(|rule| !defaults.contains(rule));
+        defaults.clear();
+    }
 
-    Ok(with_defaults(
-        guardrail::resolved(session, chosen).await?,
-        featureops_analysis::run::default_guardrails(defaults),
-    ))
+    let named = guardrail::resolved(session, chosen).await?;
+    Ok(with_defaults(with_defaults(named, repeated), defaults))
 }

@@ -220,8 +220,8 @@ pub fn note_replaced(list: &str, removed: &[impl std::fmt::Display], remedy: &st
     }
 }
 
-/// Names each field that a whole definition resets although no option named it.
-pub fn warn_of_reset_fields(before: &Flag, after: &Flag, named: &[String]) {
+/// The fields that a whole definition resets without naming them, in words.
+pub fn reset_fields(before: &Flag, after: &Flag, named: &[String]) -> Vec<String> {
     let changed = differing(before, after);
     let is_reset = |path: &&str| {
         changed.iter().any(|changed_path| changed_path == path)
@@ -239,11 +239,5 @@ pub fn warn_of_reset_fields(before: &Flag, after: &Flag, named: &[String]) {
     };
 
     let paths = FIELDS.iter().map(|(path, _)| *path);
-    let reset: Vec<String> = paths.filter(is_reset).map(in_words).collect();
-    if !reset.is_empty() {
-        progress(&format!(
-            "warning: this replaces the whole flag, and so resets its {}; --update changes only what you give",
-            reset.join("; its ")
-        ));
-    }
+    paths.filter(is_reset).map(in_words).collect()
 }

@@ -17,7 +17,7 @@ const APPROVALS: [(i32, &str); 2] = [
     ),
     (
         AutonomyLevel::A5Autopilot as i32,
-        "I approve only generated text",
+        "I approve only generated variants",
     ),
 ];
 

@@ -31,7 +31,6 @@ struct Issued {
     /// The application's name, unless another token has that.
     id: String,
     secret: String,
-    warnings: Vec<String>,
     is_for_browsers: bool,
 }
 
@@ -108,7 +107,6 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         application,
         id: key_of(&created.token.unwrap_or_default().name).to_owned(),
         secret: created.secret,
-        warnings: created.warnings,
         is_for_browsers,
     };
     let status = applications::waiting(&issued.id);
@@ -202,9 +200,6 @@ fn new_token(cx: &Context, issued: &Issued) -> Html {
                 "The token is named " (issued.id) ", because another token is already named "
                 (issued.application) "."
             }
-        }
-        @for warning in &issued.warnings {
-            p.banner.warning { (text::capitalized(warning)) "." }
         }
     }
 }

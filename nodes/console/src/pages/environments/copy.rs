@@ -56,7 +56,6 @@ impl Copying {
             start_off: self.flag.is_empty(),
             replace_segments: self.replaces_segments,
             with_overrides: self.brings_users,
-            keep_labels: true,
             ..Default::default()
         };
         Change::new(cx, [Operation::PromoteFlags(request)])

@@ -1,5 +1,6 @@
 //! Closes a started experiment's enrollment, adds a metric to its result, or leaves segments out of it.
 
+use crate::pages::changes::submit as change;
 use crate::pages::metrics;
 use crate::pages::prelude::*;
 
@@ -120,7 +121,9 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             etag: cx.form.text("etag"),
             ..Default::default()
         };
-        return cx.save(request, "Excluded segments changed").await;
+        let operation = Operation::UpdateExperiment(request);
+        let reason = "Change the users whom the result counts";
+        return change::direct_or_request(cx, operation, reason, "Excluded segments changed").await;
     }
 
     let add = vec![cx.form.key("metric")?];

@@ -138,7 +138,7 @@ pub async fn start(cx: &Context) -> Result<Outcome> {
         })
     });
 
-    let start = create::starting(cx, &flag, None, &experiment).await?;
+    let start = create::starting(cx, &flag, None, &experiment, key_of(&earlier.name)).await?;
     Change::new(cx, stop.into_iter().chain(segment).chain(start))?
         .submit(
             cx,

@@ -406,18 +406,19 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         return cx.done_at(&path, "Draft created");
     }
 
-    let operations = starting(cx, &flag, metric, &experiment).await?;
+    let operations = starting(cx, &flag, metric, &experiment, "").await?;
     Change::new(cx, operations)?
         .submit(cx, &path, "The experiment is running")
         .await
 }
 
-/// The operations that create and start an experiment, with the environment's default guardrails.
+/// The operations that create and start an experiment. It gets the default guardrails, and those of `repeated` unless that is empty.
 pub(super) async fn starting(
     cx: &Context,
     flag: &v1::Flag,
     new_metric: Option<v1::Metric>,
     experiment: &v1::Experiment,
+    repeated: &str,
 ) -> Result<Vec<Operation>> {
     if let Some(obstacle) = run::obstacle(flag) {
         return Err(Status::failed_precondition(format!(
@@ -430,13 +431,14 @@ pub(super) async fn starting(
     let settings = cx
         .optional(v1::GetGuardSettingsRequest {
             parent: cx.parent(),
+            experiment: repeated.to_owned(),
         })
-        .await?;
+        .await?
+        .unwrap_or_default();
 
-    let guardrails = run::default_guardrails(
-        settings
-            .map(|settings| settings.effective_rules)
-            .unwrap_or_default(),
+    let guardrails = featureops_guard::suggest::with_defaults(
+        settings.experiment_rules,
+        run::default_guardrails(settings.effective_rules),
     );
 
     Ok(run::operations(

@@ -1,5 +1,6 @@
 //! Creating a flag.
 
+use featureops_proto::internal::flag::start_off;
 use featureops_proto::internal::names as resource_names;
 use v1::ValueType;
 
@@ -38,7 +39,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         p.muted data-when="type" data-is="1" { "A boolean flag starts off." }
         div.stack data-when="type" data-is="2 3 4" {
             h2 { "Variants" }
-            (variant_rows::fields(cx, None, variants, "The first is the default and the safe variant."))
+            (variant_rows::fields(cx, None, variants, "The one named off, or else the first, is the default and the safe variant."))
         }
         div.fields {
             (cx.field("owner", "Owner").example("payments"))
@@ -127,9 +128,9 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     if rows.is_empty() || rows.iter().any(|(name, _)| name.trim().is_empty()) {
         return Err(invalid("variants", "Give each variant a name."));
     }
-    flag.default_variant = rows.first().map(|(name, _)| name.trim().to_owned());
-    flag.safe_variant.clone_from(&flag.default_variant);
+    let first = rows.first().map(|(name, _)| name.trim().to_owned());
     flag.variants = parse_variants(flag.r#type(), rows)?;
+    start_off(&mut flag, &first.unwrap_or_default());
     flag.float_variants = featureops_proto::internal::flag::has_whole_floats(
         cx.form.all("value").iter().map(String::as_str),
         &flag,

@@ -30,6 +30,7 @@ async fn standing_guardrails(cx: &Context) -> Result<Vec<v1::GuardRule>> {
     let settings = cx
         .optional(v1::GetGuardSettingsRequest {
             parent: cx.parent(),
+            ..Default::default()
         })
         .await?;
     let flag_guard = cx
@@ -44,19 +45,19 @@ async fn standing_guardrails(cx: &Context) -> Result<Vec<v1::GuardRule>> {
         .collect())
 }
 
-/// The stages that an empty field stands for, as people type them.
-async fn default_stages(cx: &Context) -> Result<String> {
-    let request = v1::GetGuardSettingsRequest {
-        parent: cx.parent(),
-    };
-    let settings = cx.optional(request).await?.unwrap_or_default();
-    let stages = effective_stages(&settings);
-    Ok(stages_option(&stages).replace(',', ", "))
-}
-
 pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let standing = standing_guardrails(cx).await?;
-    let default_stages = default_stages(cx).await?;
+    let request = v1::GetGuardSettingsRequest {
+        parent: cx.parent(),
+        ..Default::default()
+    };
+    let settings = cx.optional(request).await?.unwrap_or_default();
+    let default_stages = stages_option(&effective_stages(&settings)).replace(',', ", ");
+    let default_on_harm = match settings.on_harm() {
+        v1::OnHarm::Trip => "trip",
+        v1::OnHarm::Undo | v1::OnHarm::Unspecified => "undo",
+    };
+
     let metrics = metrics::all(cx).await?;
     let watched: Vec<String> = standing
         .iter()
@@ -86,7 +87,7 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Html> {
             (release::variant_field(cx, flag, "rollout_variant"))
         }
         (release::audience_fields(cx, "rollout_audience", "rollout_by"))
-        (cx.field("rollout_on_harm", "If it does harm").select([("undo", "Undo only this rollout"), ("trip", "Give everyone the safe variant")]))
+        (cx.field("rollout_on_harm", "If it does harm").initial(default_on_harm).select([("undo", "Undo only this rollout"), ("trip", "Give everyone the safe variant")]))
         (cx.checkbox("rollout_by_time", "on", "Advance by time alone, without the default guardrails", false))
         (change::reason(cx))
         @if cx.action() == "rollout-start" {

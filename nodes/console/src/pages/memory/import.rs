@@ -74,7 +74,7 @@ fn sentence(remark: Remark) -> String {
             format!("The note that starts with “{start}” is too long, so its end is left out.")
         }
         Remark::LastRowIsTotal(label) => format!(
-            "The last row, “{label}”, counts as an experiment. Remove it if it is a summary."
+            "The last row, “{label}”, is left out as a summary. Rename it if it is an experiment."
         ),
         Remark::ReadInPercent(heading) => {
             format!("The column “{heading}” is read in percent, so 6.5 is +6.5%.")
@@ -227,6 +227,7 @@ fn review(cx: &Context, sheet: &Sheet, found: &v1::MemoryOverlap) -> Html {
                     @for name in ["source", "sheet", "decimal", "first"] {
                         (hidden(name, cx.form.raw(name)))
                     }
+                    (crate::consequences::all_shown())
                     div.actions { (submit("import", &format!("Import {experiments}"), "primary")) }
                 }))
             }

@@ -369,11 +369,6 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         {
             return Err(invalid("key", "A metric with this key already exists."));
         }
-
-        // Without a definition, a sum takes an event that lacks a value as 1.
-        if metric.kind() == Kind::Mean && metric.value_property.is_empty() {
-            "value".clone_into(&mut metric.value_property);
-        }
     }
 
     cx.write(v1::SetMetricRequest {

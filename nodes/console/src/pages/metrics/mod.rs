@@ -116,12 +116,12 @@ pub fn guardrail_choices(cx: &Context, metrics: &[v1::Metric], draft: &v1::Exper
         .filter(|guarded_metric| keys.clone().all(|key| key != *guarded_metric));
 
     let label = |key: &str| {
-        let direction = metrics
-            .iter()
-            .find(|metric| key_of(&metric.name) == key)
-            .map(v1::Metric::direction);
+        let metric = metrics.iter().find(|metric| key_of(&metric.name) == key);
+        if metric.is_some_and(|metric| metric.direction_assumed) {
+            return format!("{} gets worse (first choose its goal)", cx.metric_name(key));
+        }
 
-        let harm = if direction == Some(Direction::LowerIsBetter) {
+        let harm = if metric.map(v1::Metric::direction) == Some(Direction::LowerIsBetter) {
             "rises"
         } else {
             "falls"

@@ -51,8 +51,6 @@ spec:
                 - backup
                 - create
                 - /backups
-                - --with-history
-                - --with-unit-key
                 - --passphrase-file=/secret/passphrase
               volumeMounts:
                 - {name: backups, mountPath: /backups}

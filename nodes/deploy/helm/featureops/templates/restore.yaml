@@ -58,8 +58,8 @@ spec:
             - {{ printf "/backups/%s" . | quote }}
             - --data=/var/lib/featureops/data
             - --passphrase-file=/secret/passphrase
-            {{- if $.Values.restore.hold }}
-            - --hold
+            {{- if eq (toString $.Values.restore.hold) "false" }}
+            - --hold=false
             {{- end }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/featureops}

@@ -83,6 +83,9 @@ spec:
               export FEATUREOPS_ANONYMOUS_EVALUATION="${FEATUREOPS_ANONYMOUS_EVALUATION:-none}"
               {{- if .Values.bootstrap }}
               if [ "$ordinal" = 0 ]; then
+                {{- if (.Values.history).existingClaim }}
+                export FEATUREOPS_INITIAL_HISTORY="${FEATUREOPS_INITIAL_HISTORY:-/history}"
+                {{- end }}
                 exec featureops serve --recover-admin
               fi
               {{- end }}

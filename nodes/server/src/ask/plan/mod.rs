@@ -8,10 +8,10 @@ use featureops_automation::guard::defaults;
 use featureops_automation::tasks::precondition;
 use featureops_automation::tasks::precondition::SCHEDULE_PREFIX;
 use featureops_core::definition::flag as definition;
-use featureops_core::usage::read;
 use featureops_language::request::{self, Verb};
 use featureops_language::{Action, Guardrail, Intent};
 use featureops_proto::internal::flag;
+use featureops_proto::v1::ask_plan::RemovedRules;
 use featureops_proto::v1::ask_response::Kind;
 use featureops_proto::v1::ask_step::Request as Step;
 use featureops_proto::v1::rule::Serve;
@@ -43,6 +43,7 @@ struct Planner<'a> {
     earlier_steps: usize,
     steps: Vec<AskStep>,
     notes: Vec<String>,
+    removed_rules: Vec<RemovedRules>,
     /// Those of the rollout that the request starts.
     guardrails: Vec<GuardRule>,
     /// That rollout has no guardrail.
@@ -106,13 +107,10 @@ fn new_flag(caller: &Caller, intent: &Intent) -> Flag {
         ),
     };
 
-    let off = intent.variants.first().map_or("off", String::as_str);
-    Flag {
+    let mut created = Flag {
         name: caller.name("flags", &intent.flag),
         r#type: value_type.into(),
         variants,
-        default_variant: Some(off.to_owned()),
-        safe_variant: Some(off.to_owned()),
         owner: intent
             .owner
             .clone()
@@ -121,7 +119,11 @@ fn new_flag(caller: &Caller, intent: &Intent) -> Flag {
         tags: intent.tag.iter().cloned().collect(),
         purpose: v1::Purpose::Release.into(),
         ..Flag::default()
-    }
+    };
+
+    let first = intent.variants.first().map_or("off", String::as_str);
+    flag::start_off(&mut created, first);
+    created
 }
 
 /// Returns the plan, or a question back.
@@ -170,17 +172,13 @@ pub fn build(
         earlier_steps,
         steps: Vec::new(),
         notes: Vec::new(),
+        removed_rules: Vec::new(),
         guardrails: Vec::new(),
         by_time: false,
     };
 
     if before.is_none() {
-        let flag = planner.setup.flag.clone();
-        let description = format!(
-            "Create {key}, serving \"{}\" by default",
-            flag.default_variant()
-        );
-        planner.write(description, flag);
+        planner.create();
     }
 
     planner.add_steps(values, text)?;
@@ -189,6 +187,7 @@ pub fn build(
         setup,
         steps,
         mut notes,
+        removed_rules,
         outcome,
         ..
     } = planner;
@@ -260,6 +259,7 @@ pub fn build(
             diff,
             runbook,
             audiences,
+            removed_rules,
             ..AskPlan::default()
         }),
         notes,
@@ -350,6 +350,14 @@ impl Planner<'_> {
             rule_state(&flag, &rollout.rule) != rule_state(&self.setup.flag, &rollout.rule)
         });
         self.setup.flag = flag;
+    }
+
+    fn create(&mut self) {
+        let key = &self.intent.flag;
+        let flag = self.setup.flag.clone();
+        let default = flag.default_variant();
+        let description = format!("Create {key}, serving \"{default}\" by default");
+        self.write(description, flag);
     }
 
     fn write_if_changed(&mut self, description: String, flag: Flag) {
@@ -500,7 +508,6 @@ impl Planner<'_> {
             .replica
             .read(|state| state.metrics(&caller.environment, "", usize::MAX));
 
-        let keys: Vec<&str> = metrics.iter().map(|metric| key_of(&metric.name)).collect();
         let is_harm =
             |key: &str| HEALTH_WORDS.iter().any(|word| key.contains(word)) && !key.contains("free");
         let wanted = self.intent.guardrails.clone();
@@ -566,10 +573,19 @@ impl Planner<'_> {
                 continue;
             }
 
-            if !keys.contains(&metric.as_str()) {
-                self.create_metric(&metric, is_harm(&metric));
+            let defined = metrics.iter().find(|known| key_of(&known.name) == metric);
+            let is_chosen = defined.is_some_and(|known| !known.direction_assumed);
+            let higher_is_better =
+                higher_is_better.or((is_harm(&metric) && !is_chosen).then_some(false));
+
+            // The grammar offers only errors, latency and conversion as new metrics.
+            if defined.is_none() {
+                self.create_metric(&metric, higher_is_better == Some(false));
+            } else if !is_chosen && higher_is_better.is_none() {
+                return Err(format!(
+                    "Is more of {metric} good or bad? Say \"roll back if {metric} rises\" or \"roll back if {metric} falls\"."
+                ));
             }
-            let higher_is_better = higher_is_better.or(is_harm(&metric).then_some(false));
             guard.rules.push(GuardRule {
                 metric,
                 higher_is_better,
@@ -674,18 +690,21 @@ impl Planner<'_> {
             return Ok(());
         }
         let key = &self.intent.flag;
-        self.setup.flag.trip.take().ok_or_else(|| {
-            format!("{key} is not killed. Did you mean \"enable {key}\" or \"ramp up {key}\"?")
-        })?;
+        let description = if self.setup.flag.trip.take().is_some() {
+            format!("Resume {key}: its rules apply again")
+        } else if std::mem::take(&mut self.setup.flag.rollout_undone) {
+            format!("Resume {key}: its rollout starts again from the first stage")
+        } else {
+            return Err(format!(
+                "{key} is not killed. Did you mean \"enable {key}\" or \"ramp up {key}\"?"
+            ));
+        };
         let request = v1::ResumeFlagRequest {
             name: self.setup.flag.name.clone(),
             reason: reason.to_owned(),
             ..Default::default()
         };
-        self.push(
-            format!("Resume {key}: its rules apply again"),
-            Step::ResumeFlag(request),
-        );
+        self.push(description, Step::ResumeFlag(request));
         Ok(())
     }
 
@@ -755,7 +774,7 @@ impl Planner<'_> {
     fn revert(&mut self, text: &str) -> Result<(), String> {
         let caller = self.caller;
         let key = &self.intent.flag;
-        if self.setup.flag.trip.is_some() {
+        if self.setup.flag.trip.is_some() || self.setup.flag.rollout_undone {
             return Err(format!(
                 "The kill switch or a rollback has stopped {key}. Say \"resume {key}\" to undo that."
             ));
@@ -848,17 +867,5 @@ impl Planner<'_> {
             self.push(description, Step::ArchiveFlag(request));
             self.setup.flag.archived = true;
         }
-
-        let usage = caller
-            .host
-            .replica
-            .read(|state| read::flag_usage(state, &caller.environment, key, 7));
-
-        self.notes.extend((usage.evaluations > 0).then(|| {
-            format!(
-                "{key} was evaluated {} in the last 7 days.",
-                featureops_text::format::plural(usage.evaluations, "time")
-            )
-        }));
     }
 }

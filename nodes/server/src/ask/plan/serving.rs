@@ -12,9 +12,11 @@ use featureops_evaluation::lint;
 use featureops_language::request::Verb;
 use featureops_language::{Action, Intent};
 use featureops_proto::internal::flag::off_variant;
+use featureops_proto::v1::ask_plan::RemovedRules;
 use featureops_proto::v1::ask_step::Request as Step;
 use featureops_proto::v1::edit_flag_request::{Edit, Share};
 use featureops_proto::v1::{self, Flag, ScheduleIntent};
+use featureops_state::consequences;
 use featureops_text::format::key_of;
 use featureops_text::format::share_text;
 use prost_types::value::Kind;
@@ -25,6 +27,7 @@ use crate::ask::catalog::Values;
 use crate::ask::declined::Declined;
 use crate::ask::search::versions;
 use crate::ask::targeting::{Target, edited};
+use crate::consequences::kept_rules::{self, Origin};
 
 /// Whether anybody gets something other than the variant that means off.
 fn serves_anybody(flag: &Flag) -> bool {
@@ -459,14 +462,15 @@ impl Planner<'_> {
             flag.clone()
         };
 
-        let mut next = lifted.clone().map_or_else(
-            || target.apply(&from, stages.first().copied().unwrap_or(ALL)),
-            Ok,
-        )?;
+        let first_share = stages.first().copied().unwrap_or(ALL);
+        let mut next = lifted
+            .clone()
+            .map_or_else(|| target.apply(&from, first_share), Ok)?;
 
         self.refuse_idle_change(intent, &flag, &next, &stages, lifted.is_some())?;
 
         self.avoid_scheduled_ids(&flag, &mut next);
+        self.note_removed_rules(&flag, &next, &target.edits(&from, first_share));
         let is_rollout = intent.action == Action::Rollout;
         let is_start = target.is_for_all()
             && (self.request.lasts_hours.is_some() || stages == [ALL] || is_rollout);
@@ -607,6 +611,27 @@ impl Planner<'_> {
         }
 
         Ok(())
+    }
+
+    /// Notes the rules that a flag kept while it was off, and loses by these edits.
+    fn note_removed_rules(&mut self, flag: &Flag, next: &Flag, edits: &[Edit]) {
+        let removed = kept_rules::removed(flag, next, Origin::Edit);
+        self.notes
+            .extend(removed.as_ref().map(kept_rules::sentence));
+        let kind = removed.map(|finding| finding.kind);
+        let Some(consequences::Kind::KeptRulesRemoved { count, rules, .. }) = kind else {
+            return;
+        };
+        let key = &self.intent.flag;
+
+        let is_partial = self.is_one_rollout() || edits.iter().any(kept_rules::is_partial_release);
+        if is_partial && self.request.lasts_hours.is_none() {
+            self.removed_rules.push(RemovedRules {
+                flag: key.clone(),
+                count: count as u32,
+                rules,
+            });
+        }
     }
 
     /// Notes that a share applies only to users who meet the flag's prerequisites.

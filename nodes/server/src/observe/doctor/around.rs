@@ -105,10 +105,10 @@ fn backup_finding(backup: Option<&BackupRecord>, log_time_ms: i64) -> Finding {
         "backup",
         old.then(|| detail.clone()),
         detail,
-        "run featureops backup create FOLDER --with-history --with-unit-key, and check your scheduled backup job",
+        "run featureops backup create FOLDER, and check your scheduled backup job",
     )
     .notable(backup.is_none())
-    .hint_if(backup.is_none(), "featureops backup create FOLDER --with-history --with-unit-key")
+    .hint_if(backup.is_none(), "featureops backup create FOLDER")
 }
 
 fn reach_finding(members: &[Surveyed]) -> Finding {

@@ -1,7 +1,7 @@
 //! Checks that the event history is being written, that its files can be read, and that erasures reach them.
 
 use featureops_serving::history::volumes::buffers;
-use featureops_serving::history::{lost, problem};
+use featureops_serving::history::{awaits_place, lost, problem};
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::history::HISTORY;
@@ -11,6 +11,8 @@ use super::Finding;
 
 /// A writer that keeps up uses about a sixteenth of the buffer.
 const BEHIND_PERCENT: u64 = 50;
+const UNSET: &str =
+    "no events are kept, because this cluster needs a shared folder or S3 for its history";
 
 /// What is wrong, and how near that is to a loss.
 fn fault(state: &State, problem: String) -> Option<String> {
@@ -40,6 +42,15 @@ fn fault(state: &State, problem: String) -> Option<String> {
 
 pub(super) fn finding(host: &Host) -> Finding {
     host.replica.read(|state| {
+        if awaits_place(host, state) && !state.records_history() {
+            return Finding::advice(
+                "event history",
+                Some(UNSET.to_owned()),
+                String::new(),
+                "run 'featureops history set --on --url FOLDER', or do without it: 'featureops history set --off'",
+            );
+        }
+
         let detail = if state.records_history() {
             format!("on; {} records lost", lost(state))
         } else {

@@ -1,6 +1,7 @@
 //! Checks new passwords, and hashes them with Argon2id off the request threads.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use argon2::{Algorithm, Argon2, Params, Version};
@@ -10,7 +11,7 @@ use featureops_core::refusal;
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
 
-pub(super) const MIN_CHARACTERS: usize = 12;
+pub(super) const MIN_CHARACTERS: usize = 15;
 const MAX_CHARACTERS: usize = 256;
 const MIN_DISTINCT_CHARACTERS: usize = 5;
 pub(super) const SALT_BYTES: usize = 16;
@@ -22,7 +23,68 @@ const PASSES: u32 = 2;
 const HASHES_AT_ONCE: usize = 2;
 const MAX_WAITING: usize = 32;
 
-/// Why a person cannot choose this password.
+/// A password of so few easily guessed parts counts as common.
+const MAX_COMMON_PARTS: usize = 3;
+/// So many different symbols, as separators or at the end, make a common password no better.
+const MAX_IGNORED_SYMBOLS: usize = 3;
+/// A number of so many digits, such as a year, is easily guessed.
+const MAX_COMMON_DIGITS: usize = 4;
+/// Any stretch of one of these is easily guessed.
+const SEQUENCES: [&str; 6] = [
+    "012345678901234567890",
+    "098765432109876543210",
+    "abcdefghijklmnopqrstuvwxyz",
+    "zyxwvutsrqponmlkjihgfedcba",
+    "qwertyuiopasdfghjklzxcvbnm",
+    "mnbvcxzlkjhgfdsapoiuytrewq",
+];
+
+static COMMON_WORDS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
+    include_str!("common_passwords.txt")
+        .lines()
+        .filter(|line| !line.starts_with('#'))
+        .flat_map(str::split_whitespace)
+        .chain(["featureops", "administrator"])
+        .collect()
+});
+
+fn is_easily_guessed(part: &str, person: &str) -> bool {
+    let is_number =
+        part.len() <= MAX_COMMON_DIGITS && part.bytes().all(|byte| byte.is_ascii_digit());
+    let is_one_character = part.chars().all(|character| part.starts_with(character));
+    let mut names = person.split(|character: char| !character.is_alphanumeric());
+
+    is_number
+        || is_one_character
+        || COMMON_WORDS.contains(part)
+        || SEQUENCES.iter().any(|sequence| sequence.contains(part))
+        || names.any(|name| name.eq_ignore_ascii_case(part))
+}
+
+/// Whether a password only joins a few common passwords, sequences, numbers and the person's names, as `Password-1234567` does.
+fn is_common(password: &str, person: &str) -> bool {
+    let lower = password.to_lowercase();
+    let (text, symbols): (String, String) = lower
+        .chars()
+        .partition(|character| character.is_alphanumeric());
+    if BTreeSet::from_iter(symbols.chars()).len() > MAX_IGNORED_SYMBOLS {
+        return false;
+    }
+
+    // The offsets at which the parts so far can end.
+    let mut ends = BTreeSet::from([0]);
+    for _ in 0..MAX_COMMON_PARTS {
+        for start in ends.clone() {
+            ends.extend((start + 1..=text.len()).filter(|end| {
+                text.get(start..*end)
+                    .is_some_and(|part| is_easily_guessed(part, person))
+            }));
+        }
+    }
+    ends.contains(&text.len())
+}
+
+/// Why a person cannot choose this password. A password that is already set is never checked again.
 pub(super) fn weakness(password: &str, person: &str) -> Option<String> {
     let characters = password.chars().count();
     if characters < MIN_CHARACTERS {
@@ -34,9 +96,13 @@ pub(super) fn weakness(password: &str, person: &str) -> Option<String> {
     if featureops_proto::internal::person::id_of(password).eq_ignore_ascii_case(person) {
         return Some("Use something other than your name or email address.".to_owned());
     }
-    let distinct = std::collections::BTreeSet::from_iter(password.chars());
-    (distinct.len() < MIN_DISTINCT_CHARACTERS)
-        .then(|| format!("Use at least {MIN_DISTINCT_CHARACTERS} different characters."))
+    if BTreeSet::from_iter(password.chars()).len() < MIN_DISTINCT_CHARACTERS {
+        return Some(format!(
+            "Use at least {MIN_DISTINCT_CHARACTERS} different characters."
+        ));
+    }
+    is_common(password, person)
+        .then(|| "This password is too common. Use several unrelated words.".to_owned())
 }
 
 /// The hash as a PHC string.
@@ -127,15 +193,25 @@ mod tests {
     fn weak_passwords_are_named() {
         let long = "abcde".repeat(52);
         for (password, advice) in [
-            ("ëlëvën chär", "at least 12"),
+            ("föürtëën chärs", "at least 15"),
             (long.as_str(), "at most 256"),
             ("Ada@Example.com", "your name"),
-            ("121212121212", "different"),
+            ("1212121212121212", "different"),
+            ("Password-1234567", "too common"),
+            ("iloveyouiloveyou", "too common"),
+            ("1qaz2wsx3edc4rfv", "too common"),
+            ("Ada.FeatureOps.2027!", "too common"),
         ] {
             let said = weakness(password, "ada:example.com").unwrap();
             assert!(said.contains(advice), "{said}");
         }
-        assert_eq!(weakness("twelve chars", "ada:example.com"), None);
+        for password in [
+            "fifteen letters",
+            "correct horse battery",
+            "私の長い合言葉はここに書いてある",
+        ] {
+            assert_eq!(weakness(password, "ada:example.com"), None, "{password}");
+        }
     }
 
     /// Keeps its work, and never finishes.

@@ -1,8 +1,7 @@
 //! Turns Segment's messages into exposures, outcomes and links, whether they came over HTTP or from Kafka.
 //!
 //! Over HTTP, a time is corrected by the difference between `sentAt` and the node's clock, unless the message has
-//! `receivedAt`. The intakes differ in one case: a proportion that has the event's name and no definition counts the value
-//! 0 as a conversion over HTTP, but not from Kafka.
+//! `receivedAt`.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -18,7 +17,7 @@ use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::internal::TRAITS_EVENT;
 use featureops_proto::log::event_log::Source;
 use featureops_proto::timestamp;
-use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict, metric};
+use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict};
 use prost_types::value::Kind;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -337,23 +336,13 @@ impl<'a> Converted<'a> {
         arrival: Arrival,
         id: u64,
     ) -> Result<(), String> {
-        let kind = self
-            .registry
-            .metric(self.environment, metric)
-            .map(|known| known.kind);
-
-        if kind.is_none() {
+        if self.registry.metric(self.environment, metric).is_none() {
             return Err(detail(Verdict::UnknownMetric.into()).to_owned());
         }
 
-        // A mapped event converts whatever its amount.
-        let value = outcome
-            .value
-            .filter(|_| kind != Some(metric::Kind::Proportion));
         self.push(
             Outcome {
                 metric: metric.to_owned(),
-                value,
                 ..outcome.clone()
             },
             arrival.index,

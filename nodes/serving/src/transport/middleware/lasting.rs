@@ -16,10 +16,9 @@ pub(super) fn of<B>(
     host: &Arc<Host>,
     request: &mut Request<B>,
     grant: Option<Arc<Grant>>,
-    is_proxied: bool,
 ) -> Lasting {
     let lapsed: Lasting = match grant {
-        None => open(host, request.uri().path(), is_proxied),
+        None => open(host, request.uri().path()),
         Some(grant) if grant.principal().is_some() => standing(host, grant),
         Some(_) => Box::pin(pending()),
     };
@@ -47,11 +46,11 @@ fn standing(host: &Arc<Host>, grant: Arc<Grant>) -> Lasting {
 
 /// Resolves with an error when anonymous access ends, so that streams opened before the first token was
 /// created need one too.
-fn open(host: &Arc<Host>, path: &str, is_proxied: bool) -> Lasting {
+fn open(host: &Arc<Host>, path: &str) -> Lasting {
     let host = Arc::clone(host);
-    let rule = host.access.rule_for(path, is_proxied);
+    let rule = access::rules::of(path);
     Box::pin(async move {
-        host.access.closed(rule.as_ref()).await;
+        host.access.closed(rule).await;
         access::no_token()
     })
 }

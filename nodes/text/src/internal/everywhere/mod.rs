@@ -7,6 +7,8 @@ mod copies;
 mod edit;
 mod start;
 
+use std::collections::BTreeSet;
+
 pub use copies::{
     differing_shared_rules, remove_audience_rule, uncopied_kill_switch, uncopied_prerequisite,
     uncopied_rollout, uncopied_shared_rule,
@@ -15,12 +17,11 @@ pub use edit::{Edit, Labels};
 use featureops_proto::internal::{Rpc, WriteRpc, names};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_request::State;
-use featureops_proto::v1::{self, ChangeRequest, Flag};
+use featureops_proto::v1::consequence::Code;
+use featureops_proto::v1::{self, ChangeRequest};
 pub use start::{Started, not_copied_text, start};
 
 use crate::format::key_of;
-
-const USAGE_DAYS: u32 = 7;
 
 /// Follows every answer to a caller who may not see all environments.
 pub const LIMITED_ACCESS: &str = "Environments outside your access were not checked or changed.";
@@ -136,7 +137,7 @@ impl Ready {
             .consequences
             .iter()
             .flat_map(|all| &all.findings);
-        !self.in_use.is_empty() || findings.any(|finding| finding.destructive)
+        findings.any(|finding| finding.destructive)
     }
 }
 
@@ -189,8 +190,13 @@ pub async fn plan(node: &impl Node, environment: &str, keys: &[String], edit: &E
 
     let mut ready = Ready::default();
     for (flag, operation) in edit.operations(flags)? {
-        if matches!(edit, Edit::Archive) {
-            note_use(node, &flag, &mut ready).await.map_err(refused)?;
+        if matches!(edit, Edit::Archive) && ready.flags.is_empty() {
+            let request = v1::GetFlagUsageRequest {
+                name: flag.name.clone(),
+                days: 1,
+            };
+            let usage = node.read(request).await.map_err(refused)?;
+            ready.has_uncounted_clients = usage.hidden_clients;
         }
         ready.flags.push(key_of(&flag.name).to_owned());
         ready.operations.push(operation);
@@ -202,20 +208,19 @@ pub async fn plan(node: &impl Node, environment: &str, keys: &[String], edit: &E
     };
     ready.needs_approval = previewed.needs_approval;
     ready.review = previewed.review.unwrap_or_default();
+    if matches!(edit, Edit::Archive) {
+        ready.in_use = in_use(&ready.review);
+    }
     Ok(ready)
 }
 
-async fn note_use(node: &impl Node, flag: &Flag, ready: &mut Ready) -> Result<(), Problem> {
-    let request = v1::GetFlagUsageRequest {
-        name: flag.name.clone(),
-        days: USAGE_DAYS,
-    };
-    let usage = node.read(request).await?;
-    ready.has_uncounted_clients |= usage.hidden_clients;
-    if usage.evaluations > 0 || flag.rollout_basis_points.is_some() {
-        ready.in_use.push(key_of(&flag.name).to_owned());
-    }
-    Ok(())
+fn in_use(review: &v1::ChangeReview) -> Vec<String> {
+    let findings = review.consequences.iter().flat_map(|all| &all.findings);
+    let flags: BTreeSet<String> = findings
+        .filter(|finding| matches!(finding.code(), Code::FlagInUse | Code::RolloutEnded))
+        .map(|finding| finding.flag.clone())
+        .collect();
+    flags.into_iter().collect()
 }
 
 async fn preview(

@@ -1,11 +1,15 @@
 //! A person changes their own password by giving the current one.
 
+use featureops_proto::log::change_account::{Change, CreateFirst, Secret};
+use featureops_proto::log::{self, entry};
 use featureops_proto::v1;
 use featureops_simulation::story::{MINUTE, SECOND, Story};
 use tonic::Status;
 
 use super::browser::{Browser, join_request, sign_in_request};
-use super::{ADA, ADAS_ID, NEW_PASSWORD, PASSWORD, add_ada, invitation_for, invite, play, reason};
+use super::{
+    ADA, ADAS_ID, NEW_PASSWORD, PASSWORD, add_ada, config, invitation_for, invite, play, reason,
+};
 use crate::stories::assert_says;
 
 fn change_request(current: &str, new: &str) -> v1::SignInRequest {
@@ -105,7 +109,8 @@ fn a_refused_change_changes_nothing_and_an_accepted_one_ends_the_open_link() {
             .link;
 
         for (new, advice) in [
-            ("", "at least 12"),
+            ("", "at least 15"),
+            ("sunshine12345678", "too common"),
             (ADA, "your name"),
             (PASSWORD, "current"),
         ] {
@@ -129,5 +134,48 @@ fn a_refused_change_changes_nothing_and_an_accepted_one_ends_the_open_link() {
             reason(browser.join(&own_link, PASSWORD)),
             "INVITATION_INVALID"
         );
+    });
+}
+
+#[test]
+fn a_password_from_before_the_present_rules_still_signs_in() {
+    const SHORT: &str = "twelve chars";
+    const HASH: &str = "$argon2id$v=19$m=19456,t=2,p=1$MDEyMzQ1Njc4OWFiY2RlZg$afkpV/pMuPQW/sdDSh3fRyxgf0vZ9jp4ElhMDq+1lRU";
+
+    Story::play_on(config(), 1, |story| {
+        let browser = Browser::local(story);
+        let refused = browser.create_first(ADA, SHORT).unwrap_err();
+        assert_says(refused.message(), "at least 15");
+
+        // What an earlier release wrote for that password.
+        let secret = |byte: u8| Secret {
+            hash: vec![byte; 32],
+            key_id: format!("{byte:016x}"),
+        };
+        let first = CreateFirst {
+            token_secret: Some(secret(1)),
+            password_hash: HASH.to_owned(),
+            session: Some(secret(2)),
+        };
+        let entry = log::Entry {
+            principal: Some(v1::Principal {
+                kind: v1::principal::Kind::Human.into(),
+                id: ADAS_ID.to_owned(),
+                verified: false,
+            }),
+            command: Some(entry::Command::ChangeAccount(log::ChangeAccount {
+                name: format!("tokens/{ADAS_ID}"),
+                token_time_ms: 0,
+                change: Some(Change::CreateFirst(first)),
+            })),
+            ..Default::default()
+        };
+        let host = story.host();
+        story.block_on(host.replica.propose(&entry)).unwrap();
+        story.wait(SECOND);
+
+        let session = browser.sign_in(ADA, SHORT).unwrap();
+        assert_eq!(browser.person(&session).as_deref(), Some(ADAS_ID));
+        change(&browser, SHORT, NEW_PASSWORD).unwrap();
     });
 }

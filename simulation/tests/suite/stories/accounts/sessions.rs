@@ -191,7 +191,7 @@ fn a_node_with_passwords_off_knows_no_session() {
         };
 
         for are_on in [true, false] {
-            let access = Access::new(&Anonymous::OnLoopback, true, &Limits::default());
+            let access = Access::new(&Anonymous::Nowhere, true, &Limits::default());
             let access = access.with_passwords(PasswordSettings {
                 are_on,
                 ..PasswordSettings::default()

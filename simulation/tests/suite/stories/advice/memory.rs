@@ -77,7 +77,9 @@ fn percentages_bounds_and_confidences_are_read_as_a_person_means_them() {
         let operator = story.operator();
         let import = |sheet: &str| {
             let file = story.file("old.csv", sheet);
-            let notes = operator.attempt(&format!("memory import {file}")).stderr;
+            let notes = operator
+                .attempt(&format!("memory import {file} --yes"))
+                .stderr;
             let found = operator.json("memory search badges");
             (found["matches"][0]["entry"]["effects"][0].clone(), notes)
         };
@@ -208,7 +210,20 @@ fn the_review_of_a_price_campaign_shows_its_bounds_and_first_prices() {
         author.run("flag create seat-price --variant current=48");
         author.run("change policy --require-approval");
 
-        let change = author.json("change submit --reason Pricing -- campaign create seat-price --primary-metric order --min-price 12");
+        let create = "campaign create seat-price --primary-metric order --min-price 12";
+        let waiting = author.json(&format!(
+            "change submit --reason Pricing --dry-run -- {create}"
+        ));
+        let waiting = waiting.to_string();
+        assert!(
+            waiting.contains("generated prices from 12 to 57.6 after approval"),
+            "{waiting}"
+        );
+        assert!(!waiting.contains("As soon as this applies"), "{waiting}");
+
+        let change = author.json(&format!(
+            "change submit --reason Pricing -- {create} --no-approval"
+        ));
         let id = change["name"].as_str().unwrap().rsplit('/').next().unwrap();
         let show = format!("change show {id}");
         assert_says(

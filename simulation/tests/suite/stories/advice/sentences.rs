@@ -199,18 +199,7 @@ fn a_campaign_names_its_first_prices_or_asks_for_ideas() {
         operator.run("metric set order --kind proportion");
         operator.run("flag create fee --variant original=49");
         operator.run("flag create slogan --variant 'original=\"Tea from small farms\"'");
-        assert!(
-            !operator
-                .attempt(
-                    "campaign create fee --primary-metric order --min-price 45 --max-price 55 --dry-run"
-                )
-                .stderr
-                .contains("go live")
-        );
-
-        let warning = operator
-            .attempt("campaign create fee --primary-metric order")
-            .stderr;
+        let created = operator.json("campaign create fee --primary-metric order");
         assert_says(
             &operator,
             "campaign create slogan --primary-metric order",
@@ -219,15 +208,15 @@ fn a_campaign_names_its_first_prices_or_asks_for_ideas() {
 
         story.wait(MINUTE);
         let campaign = operator.json("campaign status fee");
-        let prices = campaign["rounds"][0]["variants"]
-            .as_array()
-            .unwrap()
-            .iter()
-            .map(|variant| variant["value"].as_f64().unwrap().to_string());
-
-        assert!(
-            warning.contains(&Vec::from_iter(prices).join(", ")),
-            "{warning} {campaign}"
+        let prices = |variants: &serde_json::Value| -> Vec<f64> {
+            let variants = variants.as_array().unwrap().iter();
+            variants
+                .map(|variant| variant["value"].as_f64().unwrap())
+                .collect()
+        };
+        assert_eq!(
+            prices(&campaign["proposal"]["variants"]),
+            prices(&created["candidates"])
         );
 
         assert_says(&operator, "status", "The campaign on slogan cannot go on");

@@ -361,13 +361,23 @@ fn the_autopilot_promises_only_what_the_environment_allows() {
 
 #[test]
 fn the_autopilot_only_proposes_its_winner_while_a_rollback_waits_or_the_flag_is_off() {
+    const SWITCH_OFF: Step = Step::Command("flag set f --update --disabled");
     let alarm = [
         Step::Command("autonomy set f --protection recommend"),
         Step::Command("alarm f --source monitor --reason Errors"),
     ];
-    for doubt in [
-        &alarm[..],
-        &[Step::Command("flag set f --update --disabled")],
+    // The switch ends the phase. The pause lets users complete their window before that, without a ship.
+    let late_switch = [
+        &[Step::Steer("pause")][..],
+        &[Step::Wait; 4][..],
+        &[SWITCH_OFF, Step::Steer("start")][..],
+    ]
+    .concat();
+
+    for (doubt, has_winner) in [
+        (&alarm[..], true),
+        (&late_switch[..], true),
+        (&[SWITCH_OFF][..], false),
     ] {
         play(
             design(Policy::Autopilot, "15m"),
@@ -381,7 +391,7 @@ fn the_autopilot_only_proposes_its_winner_while_a_rollback_waits_or_the_flag_is_
                         .any(|made| made.action() == action && made.status() == Status::Proposed)
                 };
                 assert_eq!(shop.flag.default_variant(), "a", "{}", shop.transcript);
-                assert!(waits(Action::Promote), "{}", shop.transcript);
+                assert_eq!(waits(Action::Promote), has_winner, "{}", shop.transcript);
                 assert_eq!(waits(Action::Trip), !shop.flag.disabled);
             },
         );

@@ -28,7 +28,7 @@ fn assert_growth(operator: &Person<'_>, level: &str) {
 #[test]
 fn no_change_of_levels_makes_an_experiments_autonomy_last_by_accident() {
     for line in [
-        "autonomy set f --protection recommend",
+        "autonomy set f --protection recommend --yes",
         "autonomy set f --growth autopilot",
     ] {
         play(|_, operator| {
@@ -119,7 +119,7 @@ fn a_rollout_waits_for_the_answer_to_an_alarm() {
 fn the_revert_of_an_old_rollback_leaves_a_newer_one() {
     play(|_, operator| {
         operator.run("flag create r");
-        operator.run("rollout start r --by-time --on-harm undo --stages 10:1h,100");
+        operator.run("rollout start r --by-time --stages 10:1h,100");
         operator.run("alarm r --source monitor --reason Errors");
         operator.run("resume r --reason Fixed");
         let alarm = operator.run("alarm r --source monitor --reason Latency");
@@ -176,7 +176,7 @@ fn an_idea_is_tested_again_after_an_outage_has_ended_its_round() {
 
 /// Raises an alarm about `f`, whose rollback then waits for approval as decision 1.
 fn propose_rollback(operator: &Person<'_>) {
-    operator.run("autonomy set f --protection recommend");
+    operator.run("autonomy set f --protection recommend --yes");
     operator.run("alarm f --source monitor --reason Errors");
 }
 
@@ -225,7 +225,7 @@ fn a_ramp_keeps_its_step_while_a_rollback_waits_or_its_flag_is_off() {
             let steps = "--policy ramp --step 1%:1m --step 10%:1h --cool-down 1s";
             operator.run(&format!("{DRAFT} {steps}"));
             operator.run("experiment start e --autonomy A4");
-            operator.run("autonomy set f --protection recommend");
+            operator.run("autonomy set f --protection recommend --yes");
             let file = story.file("exposures.csv", "unit,variant\nu1,a\nu2,b\n");
             operator.run(&format!("exposure send --file {file} --experiment e"));
             let is_at = |split: &str| operator.run("experiment list").contains(split);
@@ -236,6 +236,9 @@ fn a_ramp_keeps_its_step_while_a_rollback_waits_or_its_flag_is_off() {
 
             operator.run(release);
             if hold == "flag off f" {
+                // The step needs a user in the new phase.
+                let file = story.file("later.csv", "unit,variant\nu3,a\nu4,b\n");
+                operator.run(&format!("exposure send --file {file} --experiment e"));
                 story.wait(30 * SECOND);
                 assert!(is_at("a 99%, b 1%"));
             }

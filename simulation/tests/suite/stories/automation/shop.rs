@@ -123,7 +123,7 @@ impl<'a> Shop<'a> {
     }
 
     fn attempt(&mut self, line: &str) -> Output {
-        let output = self.story.operator().attempt(line);
+        let output = self.story.operator().confirming().attempt(line);
         writeln!(self.transcript, "featureops {line}").unwrap();
         if output.exit_code != 0 {
             let reason = output.stderr.lines().next().unwrap_or_default();

@@ -92,7 +92,7 @@ pub enum Step {
     Command(&'static str),
     /// `experiment VERB` on the flag's experiment.
     Steer(&'static str),
-    /// A change of the flag that concerns none of the story's users.
+    /// A change of the flag that concerns none of the story's users. A new rule still starts a new phase.
     Edit(&'static str),
     /// Ends whatever keeps automation from acting: a kill switch, a pause or a lowered level.
     CarryOn,

@@ -120,7 +120,10 @@ fn flags_file(story: &Story, key: &str, table: &Table, owner: &str) -> String {
 
 impl<'a> Company<'a> {
     pub fn found(story: &'a Story) -> Self {
-        let admin = story.operator().invite("admin", "--role admin");
+        let admin = story
+            .operator()
+            .invite("admin", "--role admin")
+            .confirming();
         let ci = admin.invite("ci", "--role edit");
         for person in [admin.clone(), admin.working_in("staging")] {
             person.run(r#"segment set staff --clause 'plan = "staff"'"#);

@@ -22,7 +22,9 @@ fn an_edit_that_waits_for_a_trip_is_named_until_it_is_applied() {
         operator.run(&format!("apply {}", flags_file(story, "on", &[])));
         operator.run("trip maps --reason errors");
         let fix = flags_file(story, "on", &[r#"country = "FR" -> off"#]);
-        assert_says(&operator.run(&format!("apply {fix}")), "an edit waits");
+        let held = operator.attempt(&format!("apply {fix}"));
+        assert_eq!(held.exit_code, REFUSED, "{held:?}");
+        assert_says(&held.stdout, "an edit waits");
         assert_says(&operator.run("status"), "An edit of maps is not applied");
         let edit = "waits: Turn off maps for users where country is";
         assert_says(

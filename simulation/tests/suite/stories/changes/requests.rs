@@ -140,7 +140,10 @@ fn the_reviewer_of_an_import_reads_its_warnings() {
 
         operator.run(&format!("flag import {}", export("dropped", "default")));
         operator.run("change policy --require-approval");
-        let import = format!("flag import {}", export("regional", "byRegion"));
+        let import = format!(
+            "flag import {} --strict=false",
+            export("regional", "byRegion")
+        );
         assert_eq!(operator.attempt(&import).exit_code, NOT_PERMITTED);
         operator.run(&format!(
             "change submit --id sync --reason test -- {import}"

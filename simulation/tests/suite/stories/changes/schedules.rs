@@ -123,7 +123,7 @@ fn a_share_of_a_new_variant_leaves_the_rest_of_its_audience_as_it_is() {
 }
 
 #[test]
-fn a_promotion_says_that_it_copies_no_end() {
+fn a_promotion_that_would_lose_an_end_is_refused() {
     Story::play(1, |story| {
         let operator = story.operator();
         operator.working_in("staging").run("flag create gift");
@@ -138,19 +138,33 @@ fn a_promotion_says_that_it_copies_no_end() {
             "The copy does not end",
         );
         assert_says(&operator.attempt(promotion).stderr, "The copy does not end");
+        assert_eq!(served(&operator, "gift"), [0; 3]);
     });
 }
 
 #[test]
-fn an_export_says_that_it_holds_no_end() {
+fn an_export_loses_no_end_unless_that_is_confirmed() {
     Story::play(1, |story| {
         let operator = story.operator();
         operator.run("flag create gift");
-        assert_eq!(operator.attempt("export").stderr, "");
+        let exported = operator.attempt("export");
+        assert_eq!(exported.stderr, "");
+        let path = story.file("flags/flags.yaml", exported.stdout.as_str());
+        let folder = path.trim_end_matches("/flags.yaml");
+        operator.run(&format!("apply {folder}"));
 
         operator.run("flag on gift --until +1d");
-        let warning = "flag gift has a timed change in production";
-        assert_says(&operator.attempt("export").stderr, warning);
+        let refused = operator.attempt("export");
+        assert_eq!((refused.exit_code, refused.stdout.as_str()), (4, ""));
+        assert_says(
+            &refused.stderr,
+            "flag gift has a timed change in production",
+        );
+        let confirmed = operator.json("export --yes");
+        assert_eq!(confirmed["flags"]["gift"]["defaultVariant"], "on");
+
+        operator.run(&format!("export --into {folder}"));
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), exported.stdout);
     });
 }
 
@@ -238,11 +252,11 @@ fn a_schedule_without_an_intent_does_what_was_reviewed_or_fails_visibly() {
         operator.run(&format!("flag on renumbered {SPAIN}"));
         operator.run(&format!("flag on replaced {ITALY} --share 10%"));
         let replaced = schedule("replaced", &format!("{ITALY} --at +1h"));
-        operator.run(r#"flag set replaced --update --rule 'country = "ES" -> off'"#);
+        operator.run(r#"flag set replaced --update --rule 'country = "ES" -> off' --yes"#);
         let gated = schedule("gated", "--at +1h");
-        operator.run("flag set gated --update --prerequisite wallet=on");
+        operator.run("flag set gated --update --prerequisite wallet=on --yes");
         let raised = schedule("raised", "--share 30% --until +3h");
-        operator.run("flag on raised");
+        operator.run("flag on raised --yes");
 
         story.skip(5 * HOUR);
         assert_eq!(

@@ -367,7 +367,7 @@ fn an_exclusion_that_cannot_be_computed_is_refused_or_blocks() {
 
         operator.run(&exclude("staff"));
         assert_eq!(result(story).reading(), Reading::Inconclusive);
-        let warning = operator.attempt("history set --off").stderr;
+        let warning = operator.attempt("history set --off --yes").stderr;
         assert_says(&warning, "can no longer leave out staff");
         story.wait(5 * MINUTE);
         assert_eq!(result(story).reading(), Reading::Blocked);

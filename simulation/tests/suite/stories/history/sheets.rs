@@ -59,7 +59,7 @@ fn company(story: &Story) -> Person<'_> {
 
 fn import(story: &Story, admin: &Person<'_>, sheet: impl Into<String>) -> Value {
     let file = story.file("past.csv", sheet.into());
-    admin.run(&format!("memory import {file}"));
+    admin.run(&format!("memory import {file} --yes"));
     admin.json("experiment find")
 }
 

@@ -254,7 +254,8 @@ fn report_reads(story: &Story, users: [&str; 2], read_ms: i64) {
     story.operator().call(request).unwrap();
 }
 
-fn only_earlier_reads_count(story: &Story, command: &str) {
+/// `later_orders` is how many of the one order after the command count.
+fn only_earlier_reads_count(story: &Story, command: &str, later_orders: u64) {
     start_test(story);
     let read_ms = story.now_ms();
     story.wait(5 * SECOND);
@@ -264,13 +265,13 @@ fn only_earlier_reads_count(story: &Story, command: &str) {
     report_reads(story, ["ada", "bob"], read_ms);
     report_reads(story, ["cy", "dee"], story.now_ms());
     order(story, "bob");
-    assert_eq!(counts(story), [(1, 0), (1, 1)], "{command}");
+    assert_eq!(counts(story), [(1, 0), (1, later_orders)], "{command}");
 }
 
 #[test]
 fn queued_reads_count_after_a_close_or_a_switch() {
-    play(|story| only_earlier_reads_count(story, "experiment close test"));
-    play(|story| only_earlier_reads_count(story, "flag off cart"));
+    play(|story| only_earlier_reads_count(story, "experiment close test", 1));
+    play(|story| only_earlier_reads_count(story, "flag off cart", 0));
 }
 
 #[test]
@@ -417,7 +418,8 @@ fn queued_reads_that_a_new_rule_overtakes_are_counted() {
         let operator = story.operator();
         let read_ms = story.now_ms();
         story.wait(5 * SECOND);
-        operator.run(r#"flag set cart --update --rule 'targetingKey in ["ada", "bob"] -> on'"#);
+        operator
+            .run(r#"flag set cart --update --rule 'targetingKey in ["ada", "bob"] -> on' --yes"#);
         story.wait(5 * SECOND);
 
         report_reads(story, ["ada", "bob"], read_ms);

@@ -176,7 +176,7 @@ fn a_guardrail_acts_on_events_with_another_experiments_receipt() {
             operator.run(&format!("flag create {flag}"));
         }
         operator.run("experiment run banner --metric click");
-        operator.run("experiment run player --metric play --guardrail crash");
+        operator.run("experiment run player --metric play --guardrail crash:lower");
 
         let mut crashes = Vec::new();
         for person in 0..600 {

@@ -113,6 +113,7 @@ fn a_file_and_the_api_hear_of_a_misspelt_guardrail() {
             name: "environments/production/rollouts/checkout".into(),
             guardrails: vec![v1::GuardRule {
                 metric: "purchaes".into(),
+                higher_is_better: Some(true),
                 ..Default::default()
             }],
             ..Default::default()

@@ -10,6 +10,8 @@ use super::{Tally, chosen};
 /// Staging comes first, so that the numbers in the calls are its own.
 const BOTH: [&str; 2] = ["staging", "production"];
 const UNKNOWN: &str = "stagng";
+/// The exit code of a write that refuses an environment, because it would change them all.
+const USAGE: u8 = 2;
 /// How a command says that the environment does not limit it.
 const DISCLAIMERS: [&str; 2] = ["covers all environments", "--environment has no effect"];
 
@@ -63,7 +65,8 @@ fn check(world: &World<'_>, command: &Command, line: &str) -> Result<(), String>
     let output = if is_read {
         known
     } else {
-        run_in("staging", line)
+        // An earlier command may have started something that this one ends.
+        run_in("staging", &format!("--yes {line}"))
     };
     let text = world.text(&output);
     if output.exit_code != 0 {
@@ -94,7 +97,11 @@ fn every_command_keeps_to_its_environment_or_says_so() {
 
         let rehearsal = format!("--environment staging {}", rehearsed(command, &call.line));
         let output = world.attempt(&rehearsal);
-        if output.exit_code != 0 {
+        let is_disclaimed = DISCLAIMERS
+            .iter()
+            .any(|words| output.stderr.contains(words));
+        let is_refused_for_scope = output.exit_code == USAGE && is_disclaimed;
+        if output.exit_code != 0 && !is_refused_for_scope {
             if is_fresh {
                 tally.fail(&call.line, &format!("it does not work: {}", output.stderr));
             }

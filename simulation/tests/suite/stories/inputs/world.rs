@@ -105,6 +105,7 @@ impl<'a> World<'a> {
             };
             let seconds = |count: &str| SECOND * count.parse::<u32>().unwrap();
             match line.split_once(": ") {
+                Some(("everywhere", line)) => drop(self.admin.run(&self.filled(line))),
                 Some(("colleague", line)) => run(&self.colleague, line),
                 Some(("wait", count)) => self.story.wait(seconds(count)),
                 Some(("jump", count)) => self.story.jump(seconds(count)),

@@ -29,9 +29,7 @@ const SAMPLE_SIZE: usize = 200;
 /// Lets a guardrail undo a rollout of `cart`, and returns an admin.
 pub fn undo_a_rollout(story: &Story) -> Person<'_> {
     let world = world::World::prepare(story, situations::named("new"), world::Actor::Author);
-    world.colleague_runs(
-        "rollout start cart --guardrail fault:rate --stages 25:1d,100 --on-harm undo",
-    );
+    world.colleague_runs("rollout start cart --guardrail fault:rate --stages 25:1d,100");
     situations::harm_until(&world, 80, |view| view.cart().rollout_undone);
     world.colleague
 }

@@ -147,6 +147,14 @@ const PLANTS: [Plant; CHECKS.len()] = {
             Command("rollout cancel cart"),
         ),
         plant(
+            "a destructive write waits for confirmation",
+            "rollout",
+            "archive",
+            Observed(|record| {
+                record.unconfirmed.as_mut().unwrap()[1] = record.after.clone();
+            }),
+        ),
+        plant(
             "healthy use shows no warning",
             "new",
             "on",

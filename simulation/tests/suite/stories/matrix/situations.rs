@@ -327,7 +327,7 @@ pub static SITUATIONS: &[Situation] = &[
 ];
 
 fn restore_with_hold(world: &World<'_>) {
-    world.note("# the cluster is backed up, and replaced by `restore --hold`");
+    world.note("# the cluster is backed up, and replaced by `restore`");
     world.story.restore_with_hold(&world.colleague);
     assert!(world.view().is_frozen(), "the restore left no hold");
 }

@@ -74,6 +74,8 @@ pub struct Record {
     pub before: View,
     pub has_colleague_edited: bool,
     pub dry_run: Option<DryRun>,
+    /// The state before and after a first attempt that was refused for lack of confirmation.
+    pub unconfirmed: Option<[View; 2]>,
     pub answer: Answer,
     pub after: View,
     /// What `cart` has served at earlier shares.
@@ -403,6 +405,7 @@ pub fn play(world: &World<'_>, step: Step, view: View, sabotage: Option<&str>) -
     let mut marks = Marks::take(world);
     let first_audit_record = marks.audit_record;
     let mut has_colleague_edited = false;
+    world.unconfirmed.take();
     let mut answer = door.send(world, operation, &view, &mut || {
         if !is_author {
             return;
@@ -419,6 +422,7 @@ pub fn play(world: &World<'_>, step: Step, view: View, sabotage: Option<&str>) -
         marks = Marks::take(world);
     });
     marks.audit_record = first_audit_record;
+    let unconfirmed = world.unconfirmed.take().map(|refused| [view, refused]);
     if let Some(line) = sabotage {
         world.colleague_runs(line);
     }
@@ -452,6 +456,7 @@ pub fn play(world: &World<'_>, step: Step, view: View, sabotage: Option<&str>) -
         before,
         has_colleague_edited,
         dry_run,
+        unconfirmed,
         answer,
         after,
         request,

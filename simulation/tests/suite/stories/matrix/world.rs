@@ -28,6 +28,9 @@ const COMMON: [&str; 7] = [
     "metric set cost --kind mean --direction lower --window 1d",
 ];
 
+/// How the command line ends its refusal of a write that is not confirmed.
+const UNCONFIRMED: &str = "if you mean it, add --yes";
+
 /// Long enough for a campaign to propose a round and start it.
 const CAMPAIGN_SECONDS: u32 = 4;
 
@@ -94,6 +97,8 @@ pub struct World<'a> {
     pub has_password: Cell<bool>,
     /// What `cart` has served at each share since its users were last drawn anew.
     pub earlier_shares: RefCell<Vec<Vec<Served>>>,
+    /// The state right after the first command of the actor that lacked a confirmation.
+    pub unconfirmed: RefCell<Option<View>>,
     deliveries: Arc<Mutex<BTreeMap<String, usize>>>,
     /// The experiment and the phase that the active users have joined.
     joined: Cell<(u32, u32)>,
@@ -122,6 +127,7 @@ impl<'a> World<'a> {
             mcp_address: OnceCell::new(),
             has_password: Cell::default(),
             earlier_shares: RefCell::default(),
+            unconfirmed: RefCell::default(),
             deliveries: Arc::default(),
             joined: Cell::default(),
             last_id: Cell::default(),
@@ -225,7 +231,20 @@ impl<'a> World<'a> {
         self.transcript.borrow_mut().truncate(length);
     }
 
+    /// Whoever is told to confirm a command runs it again with `--yes`.
     fn attempt_as(&self, name: &str, person: &Person<'_>, line: &str) -> Output {
+        let output = self.attempt_once(name, person, line);
+        if !output.stderr.contains(UNCONFIRMED) {
+            return output;
+        }
+
+        if name == self.actor.name() && self.unconfirmed.borrow().is_none() {
+            self.unconfirmed.replace(Some(self.view()));
+        }
+        self.attempt_once(name, person, &format!("--yes {line}"))
+    }
+
+    fn attempt_once(&self, name: &str, person: &Person<'_>, line: &str) -> Output {
         let output = person.attempt(line);
         match output.exit_code {
             0 => self.note(&format!("{name}: {line}")),

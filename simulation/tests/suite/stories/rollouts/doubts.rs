@@ -46,7 +46,7 @@ fn a_harmful_tail_at_the_smallest_share_rolls_back_and_blames_no_user() {
         });
         shop.start_rollout("--stages 1:5s,25:1h,100");
 
-        shop.story.wait_until(150 * SECOND, || shop.is_tripped());
+        shop.story.wait_until(150 * SECOND, || shop.is_undone());
         for decision in shop.decisions() {
             assert!(
                 !decision.reason.contains("a very large user"),

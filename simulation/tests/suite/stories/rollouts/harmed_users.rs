@@ -29,7 +29,7 @@ fn a_variant_that_starts_to_fail_is_reported_with_its_present_rate() {
     at_a_quarter(|shop| {
         shop.story.wait(2 * MINUTE);
         serve(shop, |_, request| request.failed = request.is_on);
-        shop.story.wait_until(15 * SECOND, || shop.is_tripped());
+        shop.story.wait_until(15 * SECOND, || shop.is_undone());
         let [decision] = shop.reductions().try_into().unwrap();
         assert!(
             decision.guard.unwrap().findings[0].value > 0.5,
@@ -52,7 +52,7 @@ fn a_cold_start_is_tolerated_and_later_slowness_is_not() {
         shop.story.wait(4 * MINUTE);
         assert_eq!(shop.reductions(), []);
         serve(shop, slow);
-        shop.story.wait_until(20 * SECOND, || shop.is_tripped());
+        shop.story.wait_until(20 * SECOND, || shop.is_undone());
     });
 }
 

@@ -92,7 +92,7 @@ fn a_query_that_stays_beyond_its_limit_after_a_step_back_opens_an_incident() {
             shop.run("decision list")
         );
 
-        assert!(!shop.is_tripped());
+        assert!(!shop.is_rolled_back());
         shop.assert_decisions_replay();
     });
 }
@@ -106,7 +106,7 @@ fn shared_harm_that_follows_the_share_makes_a_suspect() {
         assert_eq!(waited.exit_code, EXIT_NEEDS_A_PERSON);
         assert_says(&waited.stdout, "is a suspect");
         shop.wait_until(|| shop.an_incident_says("The rollout of f is a suspect"));
-        assert!(!shop.is_tripped());
+        assert!(!shop.is_rolled_back());
 
         shop.traffic(calm);
         shop.run("rollout resume f");
@@ -135,9 +135,7 @@ fn an_undo_keeps_other_rules_and_the_incident_says_why() {
         shop.traffic(payments(0.2));
         let webhook = shop.webhook("incident,rollout");
         shop.run(r#"flag on f --for 'tier = "beta"'"#);
-        assert_says(&shop.start_rollout("--dry-run"), "--on-harm undo");
-        shop.run("guardrail defaults --on-harm undo");
-        shop.run("rollout start f --stages 20:1h,100");
+        shop.start_rollout("--stages 20:1h,100");
         shop.story.wait(5 * SECOND);
 
         shop.application().version = 2;
@@ -152,14 +150,14 @@ fn an_undo_keeps_other_rules_and_the_incident_says_why() {
                 .starts_with("off ")
         );
 
-        assert!(!shop.is_tripped());
-        assert_says(&shop.run("status"), "rollout status f --environment shop");
+        assert!(shop.is_undone());
 
         shop.wait_until(|| shop.an_incident_says("better, but still beyond its limit"));
         let [incident] = shop.incidents().try_into().unwrap();
         assert_says(&incident.summary, r#""KeyError: no tax for order <*>""#);
         assert_says(&incident.summary, "web started to report version 2");
         assert_says(&incident.summary, "The rollout was undone");
+        assert_says(&shop.run("status"), "the rollout of f was undone");
         assert!(!incident.trace_ids.is_empty());
         assert!(
             incident
@@ -216,7 +214,7 @@ fn an_undo_is_no_recovery_while_another_rule_serves_the_variant_and_it_fails() {
         });
 
         shop.run(r#"flag on f --for 'tier = "beta"'"#);
-        shop.start_rollout("--stages 20:1h,100 --on-harm undo");
+        shop.start_rollout("--stages 20:1h,100");
         shop.story.wait(SECOND);
 
         shop.application().version = 2;

@@ -176,7 +176,7 @@ fn a_late_failure_of_the_only_route_has_one_figure_and_names_the_flags_change() 
                 request.failed = request.is_on && app.happens(0.88)
             });
         });
-        shop.wait_until(|| shop.is_tripped());
+        shop.wait_until(|| shop.is_undone());
         shop.story.wait(5 * SECOND);
 
         let incident = &shop.incidents()[0];

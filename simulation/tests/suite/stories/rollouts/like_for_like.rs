@@ -44,7 +44,7 @@ fn a_new_route_does_not_hide_that_the_others_are_slower() {
             });
         });
         shop.start_rollout("--stages 30:60s,100:20s");
-        shop.wait_until(|| shop.is_tripped());
+        shop.wait_until(|| shop.is_undone());
     });
 }
 
@@ -99,7 +99,7 @@ fn a_crash_in_the_only_account_of_a_variant_rolls_back() {
         });
 
         shop.start_rollout("--by account --stages 10:60s,100:20s");
-        shop.story.wait_until(10 * SECOND, || shop.is_tripped());
+        shop.story.wait_until(10 * SECOND, || shop.is_undone());
         shop.assert_decisions_replay();
     });
 }

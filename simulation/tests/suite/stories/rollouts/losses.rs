@@ -73,7 +73,7 @@ fn a_blind_rollout_is_still_rolled_back_for_the_harm_that_it_sees() {
             });
             serve_late(app, "worker");
         });
-        shop.wait_until(|| shop.is_tripped());
+        shop.wait_until(|| shop.is_undone());
         shop.assert_decisions_replay();
     });
 }

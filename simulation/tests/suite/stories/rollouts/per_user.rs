@@ -34,10 +34,10 @@ impl<'a> Market<'a> {
     fn open(story: &'a Story, options: &str) -> Self {
         let operator = story.operator();
         operator.run("flag create f");
-        operator.run("metric set revenue --kind mean --event purchase");
-        operator.run("metric set bought --kind proportion --event purchase");
+        operator.run("metric set revenue --kind mean --event purchase --direction higher");
+        operator.run("metric set bought --kind proportion --event purchase --direction higher");
         operator.run("metric set orders --kind count --event purchase");
-        operator.run("metric set basket --kind ratio --numerator revenue --denominator orders");
+        operator.run("metric set basket --kind ratio --numerator revenue --denominator orders --direction higher");
         operator.run(&format!("rollout start f {options}"));
 
         Self {
@@ -103,10 +103,13 @@ impl<'a> Market<'a> {
 
     /// Returns the highest share that it reached.
     fn serve_until_it_ends(&mut self) -> u32 {
+        let mut highest = self.rollout().basis_points;
         for _ in 0..40 {
             self.serve_minute(300);
-            if self.rollout().state() != State::Running {
-                return self.rollout().basis_points;
+            let rollout = self.rollout();
+            highest = highest.max(rollout.basis_points);
+            if rollout.state() != State::Running {
+                return highest;
             }
         }
         panic!("it is still running: {}", self.status());
@@ -146,7 +149,7 @@ fn lost_buyers_roll_back_and_the_fix_starts_with_new_users() {
             assert_eq!(market.serve_until_it_ends(), 5_000);
             assert_says(
                 &market.status(),
-                &format!("Roll back: {metric} per user was"),
+                &format!("Undo the rollout: {metric} per user was"),
             );
             assert_eq!(operator.json("decision replay 1")["same"], true);
             story.wait(5 * SECOND);
@@ -228,7 +231,7 @@ fn a_redefined_metric_is_counted_anew_and_the_rollout_completes() {
     Story::play(1, |story| {
         let redefine = |options: &str| {
             story.operator().run(&format!(
-                "metric set spend --kind mean --event purchase {options}"
+                "metric set spend --kind mean --event purchase --direction higher {options}"
             ));
             story.wait(SECOND);
         };
@@ -239,7 +242,7 @@ fn a_redefined_metric_is_counted_anew_and_the_rollout_completes() {
         redefine("--description 'Money from orders'");
         assert_eq!(market.checks()[0].events, market.variant.users);
 
-        redefine("--cap 10");
+        redefine("--update --cap 10 --yes");
         market.variant = Tally::default();
         market.serve_minute(200);
         let check = &market.checks()[0];
@@ -247,7 +250,7 @@ fn a_redefined_metric_is_counted_anew_and_the_rollout_completes() {
         assert!((check.value - 10.0 * market.variant.buyers / market.variant.users).abs() < 1e-6);
 
         story.operator().run("rollout advance f");
-        redefine("--cap 15");
+        redefine("--update --cap 15 --yes");
         assert_eq!(market.serve_until_it_ends(), 10_000);
         assert_eq!(market.rollout().state(), State::Completed);
     });
@@ -320,7 +323,7 @@ fn a_collapse_of_orders_rolls_back_as_soon_under_revenue_as_under_conversion() {
             }
             assert_says(
                 &market.status(),
-                &format!("Roll back: {metric} per user was"),
+                &format!("Undo the rollout: {metric} per user was"),
             );
         });
         minutes

@@ -60,10 +60,10 @@ fn a_hold_with_an_incident_ends_the_wait() {
 }
 
 #[test]
-fn an_alarm_undoes_only_the_rollout_if_that_was_asked_for() {
+fn an_alarm_undoes_only_the_rollout() {
     Shop::play(1, |shop| {
         shop.run("flag on f --for 'plan = 1'");
-        shop.run("rollout start f --by-time --stages 60:1h,100 --on-harm undo");
+        shop.run("rollout start f --by-time --stages 60:1h,100");
         let labels = json!({"alertname": "Latency", "environment": "shop", "flag": "f"});
         let alarm = json!({"version": "4", "status": "firing", "alerts": [{"status": "firing", "labels": labels}]});
 
@@ -103,7 +103,7 @@ fn the_start_says_what_a_hook_without_reasons_must_add() {
 #[test]
 fn a_rollout_says_when_it_compares_revenue_per_event() {
     Shop::play(1, |shop| {
-        shop.run("metric set revenue --kind mean");
+        shop.run("metric set revenue --kind mean --direction higher");
         shop.run("metric set timeout --kind proportion --direction lower");
         let start = |metric: &str| {
             shop.operator

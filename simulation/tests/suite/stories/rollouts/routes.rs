@@ -44,13 +44,14 @@ fn a_rare_route_is_named_and_watched_after_the_completion() {
         shop.wait_until(|| shop.an_incident_says("/export"));
         let [proposal] = shop.reductions().try_into().unwrap();
         assert_eq!(proposal.status(), Status::Proposed);
-        assert!(!shop.is_tripped());
+        assert!(!shop.is_rolled_back());
         shop.assert_decisions_replay();
         shop.run(&format!("decision approve {}", proposal.name));
-        assert!(shop.is_tripped());
+        assert!(shop.is_undone());
+        assert!(shop.run("flag explain f --unit u").starts_with("off "));
         let waited = shop.wait_for_rollout(5);
         assert_eq!(waited.exit_code, EXIT_ROLLED_BACK);
-        assert_says(&waited.stdout, "the flag is tripped");
+        assert_says(&waited.stdout, "the rollout of f was undone");
     });
 }
 

@@ -232,6 +232,17 @@ impl Shop<'_> {
             .is_some()
     }
 
+    /// Whether the rollout was undone, which leaves the kill switch alone.
+    pub fn is_undone(&self) -> bool {
+        let flag = self.operator.call(flag_request("f")).unwrap();
+        flag.rollout_undone && flag.trip.is_none()
+    }
+
+    /// Whether the rollout was undone or the kill switch is on.
+    pub fn is_rolled_back(&self) -> bool {
+        self.rollout().state() == v1::rollout::State::RolledBack || self.is_tripped()
+    }
+
     pub fn rollout(&self) -> v1::Rollout {
         self.operator
             .call(v1::GetRolloutRequest {

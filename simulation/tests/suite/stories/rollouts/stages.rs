@@ -12,20 +12,65 @@ fn healthy(app: &mut Application, request: &mut Request) {
     request.failed = app.happens(0.005);
 }
 
+fn fails_above_a_tenth(app: &mut Application) {
+    app.serve(60, |app, request| {
+        request.failed = request.is_on && app.share() > 0.1
+    });
+}
+
 #[test]
 fn a_bad_change_is_rolled_back_and_resumes_from_the_first_stage() {
     Shop::play(1, |shop| {
-        shop.traffic(|app| {
-            app.serve(60, |app, request| {
-                request.failed = request.is_on && app.share() > 0.1
-            })
-        });
+        shop.traffic(fails_above_a_tenth);
         shop.start_rollout("--stage-time 3s --watch 5s");
         shop.wait_until(|| shop.rollout().state() == State::RolledBack);
+        assert_says(&shop.run("rollout status f"), "the rollout of f was undone");
+        assert_eq!(shop.rollout().basis_points, 0);
+        let undo = shop.reductions().pop().unwrap();
+        assert_eq!(undo.weights_before, [7_500, 2_500], "{undo:?}");
+
+        shop.run("rollout pause f");
+        shop.run("resume f --reason fixed");
+        assert_eq!(shop.rollout().basis_points, 100);
+    });
+}
+
+#[test]
+fn the_kill_switch_leaves_a_rollout_at_the_share_that_did_harm() {
+    Shop::play(1, |shop| {
+        shop.traffic(fails_above_a_tenth);
+        shop.start_rollout("--stage-time 3s --watch 5s --on-harm trip");
+        shop.wait_until(|| shop.is_tripped());
         assert_says(&shop.run("rollout status f"), "was rolled back at 25%");
         shop.run("rollout pause f");
         shop.run("resume f --reason fixed");
         assert_eq!(shop.rollout().basis_points, 100);
+    });
+}
+
+#[test]
+fn a_permanent_guardrail_undoes_a_completed_rollout_whose_users_never_had_the_safe_variant() {
+    Shop::play(1, |shop| {
+        shop.run("flag set f --update --put-variant legacy=false --safe legacy");
+        shop.traffic(|app| app.serve(60, healthy));
+        shop.start_rollout("--variant on --by-time --stages 50:2s,100:2s");
+        shop.wait_until(|| shop.rollout().state() == State::Completed);
+        shop.run("guardrail set f --metric server_spans.error:max=5%");
+
+        // So long after the flag's last change, and without a control, a guardrail only proposes.
+        shop.story.wait(30 * SECOND);
+        shop.traffic(|app| {
+            app.serve(60, |app, request| {
+                request.failed = request.is_on && app.happens(0.4)
+            })
+        });
+        shop.wait_until(|| !shop.reductions().is_empty());
+        shop.assert_decisions_replay();
+
+        let proposal = shop.reductions().pop().unwrap();
+        shop.run(&format!("decision approve {}", proposal.name));
+        assert!(shop.is_undone());
+        assert!(shop.run("flag explain f --unit u").starts_with("off "));
     });
 }
 
@@ -259,6 +304,13 @@ fn a_changed_default_keeps_its_minimum_change_and_names_lost_options() {
         let looser = change("limit=30%,warm-up=2m");
         assert_says(&looser.stdout, "limit=30%,min-change=0.005");
         assert!(!looser.stderr.contains("replaces"), "{}", looser.stderr);
-        assert_says(&change("limit=40%").stderr, "warm-up=120s");
+
+        let refused = change("limit=40%");
+        assert_eq!(refused.exit_code, 4, "{refused:?}");
+        assert_says(&refused.stderr, "warm-up=120s");
+        assert_says(
+            &change("limit=40% --yes").stdout,
+            "limit=40%,min-change=0.005",
+        );
     });
 }

@@ -143,7 +143,7 @@ fn harm_that_a_guardrail_may_only_record_is_in_the_inbox() {
     Story::play(1, |story| {
         let operator = story.operator();
         start_test(&operator);
-        operator.run("autonomy set cart --protection observe");
+        operator.run("autonomy set cart --protection observe --yes");
         assert_all_clear(&operator);
 
         visit(story, "refund", [2, 50]);
@@ -190,7 +190,7 @@ fn home_lists_a_rollout_beside_a_failed_schedule_of_its_flag() {
         operator.run("rollout start wallet --by-time --stages 10:1d,100");
         operator.run("flag create cart");
         operator.run("flag set cart --update --prerequisite wallet=on");
-        operator.run("schedule create wallet --archive --at +1m");
+        operator.run("schedule create wallet --archive --at +1m --yes");
         story.wait(2 * MINUTE);
 
         let request = Request::get("/console/").body(Vec::new()).unwrap();
@@ -234,7 +234,7 @@ fn a_schedule_that_will_cut_a_release_short_is_named() {
         operator.run("flag create search");
         operator.run("flag on search --share 50% --at +2h");
         operator.run("flag on search --for 'plan = 1' --at +1h");
-        let started = operator.attempt("rollout start search --by-time --stages 10:1d,100");
+        let started = operator.attempt("rollout start search --by-time --stages 10:1d,100 --yes");
         assert_says(&format!("{started:?}"), "ends it and its guardrails");
         follow(&operator, &only_item(&operator, "cut_short"));
 
@@ -309,7 +309,7 @@ fn an_experiment_that_no_user_can_enter_says_why() {
         assert_all_clear(&operator);
 
         operator.run("flag create wallet");
-        operator.run("flag set cart --update --prerequisite wallet=on");
+        operator.run("flag set cart --update --prerequisite wallet=on --yes");
         assert_says(
             &only_item(&operator, "no_users").detail,
             "prerequisite wallet",
@@ -375,7 +375,7 @@ fn a_launch_in_a_freeze_is_in_the_inbox_once_it_is_late_or_lost() {
         operator.run("flag create banner");
         operator.run("freeze add --for 7d --reason Holidays");
 
-        operator.run("flag on sale --at +1d --until +3d");
+        operator.run("flag on sale --at +1d --until +3d --yes");
         let item = only_item(&operator, "missed_in_freeze");
         assert_says(&operator.run("decision digest"), "sale cannot finish");
         assert_says(&operator.run("ask 'catch me up'"), "sale cannot finish");
@@ -459,7 +459,7 @@ fn a_new_value_starts_the_stage_again_and_an_override_does_not() {
         }
 
         story.wait(8 * MINUTE);
-        operator.run("flag set edited --update --put-variant new=c");
+        operator.run("flag set edited --update --put-variant new=c --yes");
         operator.run("flag force forced --unit qa --variant new");
         let shares = || {
             ["edited", "forced"]

@@ -41,7 +41,7 @@ fn the_first_moments_of_an_outage_convict_no_thin_route() {
             shop.story.wait(20 * SECOND);
             shop.traffic(failing(0.6));
             shop.wait_until(|| !shop.reductions().is_empty());
-            assert!(!shop.is_tripped(), "{}", shop.run("decision list"));
+            assert!(!shop.is_rolled_back(), "{}", shop.run("decision list"));
         });
     }
 }

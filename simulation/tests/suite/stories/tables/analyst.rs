@@ -1,8 +1,13 @@
 //! An analyst's jobs on loaded tables, each from the load to the answer.
 
+use featureops_core::access::caller;
+use featureops_core::definition;
+use featureops_proto::log::CreateExperiment;
+use featureops_proto::log::entry::Command;
+use featureops_proto::log::reply::Result as Reply;
 use featureops_proto::timestamp;
-use featureops_proto::v1::ExperimentResult;
 use featureops_proto::v1::experiment_result::Reading;
+use featureops_proto::v1::{self, ExperimentResult};
 use featureops_simulation::story::{HOUR, MINUTE, SECOND, Story};
 
 use super::{DAY_MS, HOUR_MS, csv, status, totals};
@@ -47,6 +52,41 @@ impl<'a> Test<'a> {
     }
 
     fn load_exposures(&self, options: &str) {
+        self.load_exposures_of("test", options);
+    }
+
+    /// Creates the experiment as earlier releases did, which took a guardrail without a direction.
+    fn store_with_guardrail(&self, options: &str, guardrail: &str) {
+        self.load_exposures_of("template", options);
+        let host = self.story.host();
+        let template = host
+            .replica
+            .read(|state| state.experiment("production", "template"));
+
+        let experiment = v1::Experiment {
+            name: "environments/production/experiments/test".to_owned(),
+            guardrails: vec![v1::Guardrail {
+                metric: guardrail.to_owned(),
+                ..Default::default()
+            }],
+            ..definition::experiment(template.unwrap())
+        };
+        let author = v1::Principal {
+            kind: v1::principal::Kind::Human.into(),
+            id: "local".to_owned(),
+            verified: false,
+        };
+
+        let create = CreateExperiment {
+            experiment: Some(experiment),
+        };
+        let entry = caller::entry(author, Command::CreateExperiment(create));
+        let (_, reply) = self.story.block_on(host.replica.propose(&entry)).unwrap();
+        assert!(matches!(reply.result, Some(Reply::Done(_))), "{reply:?}");
+        self.story.wait(SECOND);
+    }
+
+    fn load_exposures_of(&self, experiment: &str, options: &str) {
         let row = |(user, time_ms): (usize, &i64)| {
             let variant = ["off", "on"][user % 2];
             let is_tester = if user % 200 < 40 { "Y" } else { "n" };
@@ -63,7 +103,7 @@ impl<'a> Test<'a> {
         );
 
         self.run(&format!(
-            "exposure load {file} --experiment test --dimension tester --dimension store {options}"
+            "exposure load {file} --experiment {experiment} --dimension tester --dimension store {options}"
         ));
     }
 
@@ -154,13 +194,14 @@ fn a_window_of_half_a_year_needs_a_longer_history_and_says_when_it_is_complete()
 }
 
 #[test]
-fn a_guardrail_without_a_direction_holds_the_verdict_until_it_has_one() {
+fn a_stored_guardrail_without_a_direction_holds_the_verdict_until_it_has_one() {
     for (direction, reading) in [("lower", Reading::Worse), ("higher", Reading::Better)] {
         Story::play(1, |story| {
             let test = Test::begun(story, 20);
             test.load_conversions("signup", [6, 10]);
             test.load_conversions("ticket", [2, 6]);
-            test.load_exposures("--metric signup --guardrail ticket");
+            test.store_with_guardrail("--metric signup", "ticket");
+            test.load_exposures("");
 
             let asking = test.run("experiment analyze test");
             assert_says(&asking, "featureops metric set ticket --direction lower");
@@ -176,6 +217,22 @@ fn a_guardrail_without_a_direction_holds_the_verdict_until_it_has_one() {
             );
         });
     }
+}
+
+#[test]
+fn a_stored_guardrail_without_a_direction_asks_nothing_while_it_has_not_moved() {
+    Story::play(1, |story| {
+        let test = Test::begun(story, 20);
+        test.load_conversions("signup", [6, 10]);
+        test.load_conversions("ticket", [4, 4]);
+        test.store_with_guardrail("--metric signup", "ticket");
+        test.load_exposures("");
+
+        let result = test.result();
+        let asks = |warning: &v1::ResultNote| warning.id == "guardrail_direction";
+        assert_eq!(result.metrics[1].cells.len(), 2);
+        assert!(!result.warnings.iter().any(asks), "{result:?}");
+    });
 }
 
 #[test]
@@ -398,7 +455,7 @@ fn a_file_with_several_rows_for_each_user_gets_no_advice_until_its_users_are_nam
 
         assert_eq!(decision(by_user, ""), "blocked");
         assert_eq!(decision(by_user, "--user-column 'User ID'"), "ship");
-        assert_eq!(decision(by_row, ""), "ship");
+        assert_eq!(decision(by_row, ""), "blocked");
     });
 }
 
@@ -449,11 +506,16 @@ fn a_file_takes_the_options_of_a_live_experiment_and_asks_for_directions() {
         let report = |options: &str| story.operator().json(&line(options));
 
         let declared = "--metric paid --metric t=ticket:proportion --guardrail t=2%";
+        for undirected in [declared, "--metric paid --guardrail ticket"] {
+            let refused = story.operator().attempt(&line(undirected));
+            assert_eq!(refused.exit_code, 2, "{refused:?}");
+            assert_says(&unwrapped(&refused.stderr), "say which way is better");
+        }
+
         for (options, decision) in [
-            (declared, "keep_running"),
+            ("--metric paid --guardrail ticket:lower", "kill"),
             (&format!("{declared} --higher-is-better t"), "ship"),
             (&format!("{declared} --lower-is-better t"), "kill"),
-            ("--metric paid --guardrail ticket", "kill"),
             ("--metric paid --guardrail ticket:higher,limit=10%", "ship"),
         ] {
             assert_eq!(

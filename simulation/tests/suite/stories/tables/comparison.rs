@@ -95,7 +95,7 @@ impl Team<'_> {
         Ok(())
     }
 
-    /// More orders are a gain only if the team has said so, and only a team that has said nothing is asked.
+    /// More orders are harm if the team has said so. Neither a guardrail nor a secondary metric asks for a direction.
     fn check_guardrail(
         &self,
         result: &ExperimentResult,
@@ -112,15 +112,15 @@ impl Team<'_> {
             .iter()
             .any(|warning| warning.id == "guardrail_direction");
 
-        if has_moved && direction != Some(Direction::Higher) && result.variants[0].verdict == "ship"
+        if has_moved && direction == Some(Direction::Lower) && result.variants[0].verdict == "ship"
         {
             return Err(format!(
                 "it advises shipping, although orders moved with the direction {direction:?}"
             ));
         }
-        if asks != (has_moved && direction == Some(Direction::Unchosen)) {
+        if asks {
             return Err(format!(
-                "it asks for a direction: {asks}; the team said {direction:?}"
+                "it asks for a direction, although the team said {direction:?}"
             ));
         }
 

@@ -16,9 +16,9 @@ fn prepare(story: &Story) {
     operator.run("metric set signup --event signup");
 }
 
-/// All that a command prints.
+/// All that a confirmed command prints.
 fn said(story: &Story, line: &str) -> String {
-    let output = story.operator().attempt(line);
+    let output = story.operator().confirming().attempt(line);
     assert_eq!(output.exit_code, 0, "{line}: {}", output.stderr);
     output.stderr + &output.stdout
 }
@@ -43,6 +43,7 @@ fn a_test_of_106_days_warns_at_its_start_and_gets_its_result_after_the_remedy() 
     Story::play(1, |story| {
         prepare(story);
         let start = timestamp(story.now_ms());
+        assert_eq!(story.operator().attempt(LONG_TEST).exit_code, 4);
         let warning = said(story, LONG_TEST);
         assert_says(&warning, "needs 109 days of history");
         assert_says(&warning, "first rows on 2026-04-01");

@@ -134,7 +134,7 @@ fn a_verdict_waits_for_young_rows_while_no_two_loads_have_overlapped() {
         payment_hours: 14,
         links: steps::Links::NoVisitors,
         starts_late: true,
-        guardrail: Some(steps::Direction::Unchosen),
+        guardrail: Some(steps::Direction::Higher),
         ..Setting::draw(940_024)
     };
     let steps = [

@@ -33,6 +33,7 @@ pub enum Links {
 pub enum Direction {
     Higher,
     Lower,
+    /// It is then refused as a guardrail, so the team shows it as a secondary metric.
     Unchosen,
 }
 
@@ -80,9 +81,9 @@ impl Setting {
             .unwrap(),
             starts_late: rng.random_bool(if replaces { 0.1 } else { 0.5 }),
             guardrail: match rng.random_range(0..8) {
-                0 => Some(Direction::Higher),
+                0 | 2 => Some(Direction::Higher),
                 1 => Some(Direction::Lower),
-                2 | 3 => Some(Direction::Unchosen),
+                3 => Some(Direction::Unchosen),
                 _ => None,
             },
             retention_days: if rng.random_bool(0.3) {

@@ -92,7 +92,7 @@ impl<'a> Team<'a> {
 
     /// Runs a command, and returns its standard error.
     pub fn warnings_of(&self, line: &str) -> Result<String, String> {
-        let output = self.story.operator().attempt(line);
+        let output = self.story.operator().confirming().attempt(line);
         if output.exit_code == 0 {
             Ok(output.stderr)
         } else {
@@ -123,6 +123,7 @@ impl<'a> Team<'a> {
 
     fn metric_options(&self) -> &'static str {
         match self.shop.setting.guardrail {
+            Some(Direction::Unchosen) => "--metric revenue --secondary orders",
             Some(_) => "--metric revenue --guardrail orders",
             None => "--metric revenue",
         }
@@ -393,7 +394,6 @@ impl<'a> Team<'a> {
             }
             Step::ChooseDirection if self.shop.setting.guardrail == Some(Direction::Unchosen) => {
                 self.run("metric set orders --direction higher")?;
-                self.shop.setting.guardrail = Some(Direction::Higher);
             }
             Step::ChooseDirection => {}
             Step::CorrectPrices => self.correct_prices()?,

@@ -113,7 +113,7 @@ fn a_share_after_a_release_brings_a_ramps_other_variant_back() {
     let ramp = r#"ramp on from 40% at "2090-03-01T08:00:00Z" to 100% at "2090-03-08T08:00:00Z" else newer"#;
     with_rule(ramp, |operator| {
         let before = crowd(operator);
-        operator.run("flag on f --variant on");
+        operator.run("flag on f --variant on --yes");
         operator.run("flag on f --variant on --share 40%");
         assert_eq!(crowd(operator), before);
     });

@@ -86,7 +86,7 @@ fn an_earlier_share_leaves_out_a_variant_that_a_person_has_removed() {
 fn a_share_that_ends_a_ramp_keeps_its_other_variant() {
     with_three_variants(&format!("{RAMP} else newer"), |operator| {
         let before = crowd(operator);
-        operator.run("flag on f --variant on --share 40%");
+        operator.run("flag on f --variant on --share 40% --yes");
         assert_eq!(crowd(operator), before);
     });
 }
@@ -102,7 +102,7 @@ fn a_share_of_accounts_stays_one_in_a_list_and_in_a_rollout_of_a_flag_that_is_of
         let before = spaniards(operator);
         operator.run("flag off f");
         operator.run(&format!(
-            "rollout start f --for {SPAIN} --by-time --stages 40,100"
+            "rollout start f --for {SPAIN} --by-time --stages 40,100 --yes"
         ));
         assert_eq!(spaniards(operator), before);
     });
@@ -160,11 +160,11 @@ fn a_ramp_that_draws_a_share_anew_says_so_through_a_file_and_a_schedule() {
         flag["etag"] = "".into();
         let with_ramp = story.file("f.json", flag.to_string());
         let exported = story.file("flags.yaml", operator.run("export"));
-        operator.run("flag on f --share 40% --by account");
+        operator.run("flag on f --share 40% --by account --yes");
 
         for line in [
             format!("flag set f --file {with_ramp} --dry-run"),
-            format!("apply {exported} --dry-run"),
+            format!("apply {exported} --overwrite --dry-run"),
             format!("schedule create f --at +1h --rule '{ramp}' --dry-run"),
         ] {
             let answer = operator.attempt(&line);

@@ -466,8 +466,8 @@ fn labels_void_no_review_and_the_outcome_of_a_request_shows() {
 #[test]
 fn a_flag_that_needs_approval_always_has_a_kill_switch() {
     play(|operator| {
+        operator.create_without_safe_variant("cart", "on");
         operator.run_all(&[
-            "flag set cart --type boolean --variant on=true --variant off=false --default on",
             "flag set color --type string --variant on=red --variant b=blue --default on",
             REQUIRE_APPROVAL,
         ]);

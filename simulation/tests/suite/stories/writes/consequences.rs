@@ -1,4 +1,6 @@
 //! A write names the rollout, experiment, schedule or request that it disturbs, and healthy use shows no warning.
+//!
+//! `assert_asks` is for a write that needs confirmation, and `assert_warns` for one that does not.
 
 use featureops_simulation::story::MINUTE;
 
@@ -7,6 +9,15 @@ use crate::stories::assert_says;
 
 const BETA: &str = "--for 'in-segment(beta)'";
 const TIMEOUT_METRIC: &str = "metric set timeout --kind proportion --direction lower";
+
+/// The command is refused with these warnings, and gives them too in a dry run and once it is confirmed.
+#[track_caller]
+fn assert_asks(operator: &Caller<'_>, line: &str, parts: &[&str]) {
+    for part in parts.iter().chain(&["add --yes"]) {
+        operator.assert_ends(line, 4, part);
+    }
+    assert_warns(operator, &format!("--yes {line}"), parts);
+}
 
 /// In a dry run, and then for real.
 #[track_caller]
@@ -47,21 +58,25 @@ fn a_promotion_a_revert_an_archive_and_a_new_share_name_the_rollout_that_they_en
             "rollout start cart --by-time",
         ]);
         let promote = "environment promote --from staging --to production";
-        assert_warns(operator, promote, &["This ends the rollout of cart"]);
+        assert_asks(operator, promote, &["This ends the rollout of cart"]);
         assert_eq!(operator.json("rollout status cart")["state"], "CANCELLED");
 
-        for (flag, line) in [
-            ("a", "flag revert a --to 1"),
-            ("b", "flag archive b"),
-            ("c", "flag on c --share 50%"),
-        ] {
+        for (flag, line) in [("b", "flag archive b"), ("c", "flag on c --share 50%")] {
             start_rollout(operator, flag, "--by-time");
-            assert_warns(
+            assert_asks(
                 operator,
                 line,
                 &[&format!("This ends the rollout of {flag}")],
             );
         }
+
+        // This revert only takes the flag from users.
+        start_rollout(operator, "a", "--by-time");
+        assert_warns(
+            operator,
+            "flag revert a --to 1",
+            &["This ends the rollout of a"],
+        );
     });
 }
 
@@ -71,7 +86,7 @@ fn a_kill_switch_names_a_rollout_and_a_new_value_is_named_unless_it_repairs_one(
         operator.run("flag create prompt --variant old=a --variant new=b");
         operator.run("rollout start prompt --by-time");
         let edit = "flag set prompt --update --put-variant new=c";
-        assert_warns(
+        assert_asks(
             operator,
             edit,
             &["value of 'new' during the rollout of prompt"],
@@ -96,9 +111,9 @@ fn disarming_a_rollouts_guardrails_is_named() {
         operator.run(TIMEOUT_METRIC);
         start_rollout(operator, "cart", "--guardrail timeout");
         let safe_on = "flag set cart --update --safe on";
-        assert_warns(operator, safe_on, &["makes it the safe variant of cart"]);
+        assert_asks(operator, safe_on, &["makes it the safe variant of cart"]);
         let observe = "autonomy set cart --protection observe";
-        assert_warns(operator, observe, &["cannot roll it back by themselves"]);
+        assert_asks(operator, observe, &["cannot roll it back by themselves"]);
     });
 }
 
@@ -110,7 +125,7 @@ fn redefining_the_metric_of_a_guardrail_is_named() {
         start_rollout(operator, "cart", "--guardrail latency:p95");
         assert_quiet(operator, &[&format!("{metric} lower --description Speed")]);
         let turn = format!("{metric} higher --description Speed");
-        assert_warns(
+        assert_asks(
             operator,
             &turn,
             &["changes what its guardrail on latency measures"],
@@ -126,7 +141,7 @@ fn removing_a_guardrail_is_named_only_during_a_release() {
         assert_quiet(operator, &[guard, "guardrail remove cart"]);
 
         operator.run_all(&[guard, "rollout start cart --by-time"]);
-        assert_warns(
+        assert_asks(
             operator,
             "guardrail remove cart",
             &["no guardrail on timeout"],
@@ -165,13 +180,13 @@ fn the_ordinary_course_of_a_rollout_or_an_experiment_shows_no_warning() {
 }
 
 #[test]
-fn a_holdout_for_all_experiments_names_the_running_one() {
+fn a_holdout_for_all_experiments_disturbs_no_running_one() {
     play(|operator| {
         start_experiment(operator, "");
         assert_quiet(operator, &["holdout set private --share 10%"]);
         for share in ["10%", "20%"] {
             let line = format!("holdout set q3 --share {share} --everywhere true");
-            assert_warns(operator, &line, &["holdout q3", "experiment label-test"]);
+            assert_quiet(operator, &[&line]);
         }
     });
 }
@@ -186,7 +201,7 @@ fn turning_the_history_off_names_the_metrics_that_need_it() {
             "experiment run cart --metric revenue",
         ]);
         assert_quiet(operator, &["history set --retention 60d"]);
-        assert_warns(
+        assert_asks(
             operator,
             "history set --off",
             &["experiment cart-test", "revenue"],
@@ -199,9 +214,9 @@ fn a_switch_off_a_new_value_and_a_resume_name_the_experiment() {
     play(|operator| {
         start_experiment(operator, "");
         assert_warns(operator, "flag off label", &["label is in an experiment"]);
-        assert_quiet(operator, &["flag on label --restore"]);
+        assert_warns(operator, "flag on label --restore", &["starts a new phase"]);
         let edit = "flag set label --update --put-variant new=Get";
-        assert_warns(operator, edit, &["'new' during an experiment"]);
+        assert_asks(operator, edit, &["'new' during an experiment"]);
 
         operator.run("trip label --reason Errors");
         let resume = "resume label --reason Fixed";
@@ -225,7 +240,7 @@ fn a_new_default_names_the_round_of_a_paused_campaign() {
         operator.story.wait_until(MINUTE, has_round);
         operator.run("campaign pause cart");
         let edit = "flag set cart --update --default on";
-        assert_warns(operator, edit, &["This ends experiment"]);
+        assert_asks(operator, edit, &["This ends experiment"]);
     });
 }
 
@@ -239,7 +254,7 @@ fn only_a_rule_that_can_take_enrolled_users_is_named() {
         start_experiment(operator, "");
         assert_warns(operator, &rule(r#""DE", "FR""#), &[MOVED]);
         assert_quiet(operator, &[&rule(r#""DE""#)]);
-        assert_warns(operator, &rule(r#""DE", "US""#), &[MOVED]);
+        assert_asks(operator, &rule(r#""DE", "US""#), &[MOVED]);
     });
 }
 
@@ -272,7 +287,7 @@ fn only_a_prerequisite_that_fewer_users_meet_is_named() {
         operator.run_all(&["flag create base", "flag on base --share 20%"]);
         start_experiment(operator, "");
         let require = "flag set label --update --prerequisite base=on";
-        assert_warns(operator, require, &["The prerequisite base"]);
+        assert_asks(operator, require, &["The prerequisite base"]);
 
         let for_germany = r#"flag on base --for 'country = "DE"'"#;
         assert_quiet(operator, &["flag on base --share 50%", for_germany]);
@@ -288,13 +303,18 @@ fn a_freeze_and_a_launch_name_each_other_in_either_order() {
     play(|operator| {
         operator.run_all(&["flag create sale", "flag create banner"]);
         assert_quiet(operator, &["flag on sale --at +1d --until +3d"]);
-        for (line, flag) in [
-            ("freeze add --for 7d --reason Holidays", "sale"),
-            ("flag on banner --at +1d --until +3d", "banner"),
-        ] {
-            let launch = format!("scheduled change of {flag}");
-            assert_warns(operator, line, &[&launch, "will fail", "freeze"]);
-        }
+        let freeze = "freeze add --for 7d --reason Holidays";
+        assert_warns(
+            operator,
+            freeze,
+            &["scheduled change of sale", "will fail", "freeze"],
+        );
+        let launch = "flag on banner --at +1d --until +3d";
+        assert_asks(
+            operator,
+            launch,
+            &["scheduled change of banner", "will fail", "freeze"],
+        );
         assert_quiet(operator, &["flag on sale --at +8d"]);
     });
 }
@@ -311,7 +331,7 @@ fn the_review_of_a_launch_names_the_freeze_that_will_hold_it() {
         assert_says(&operator.run("change show early"), DELAYED);
         let warnings = operator.warnings(&format!("{submit} -- flag on sale --share 10%"));
         assert_says(&warnings, DELAYED);
-        let warnings = operator.warnings("flag on sale --at +2d --until +3d");
+        let warnings = operator.warnings("flag on sale --at +2d --until +3d --yes");
         assert_eq!(warnings.matches("a freeze").count(), 1, "{warnings}");
     });
 }
@@ -322,14 +342,14 @@ fn an_archive_and_the_deletion_of_an_environment_name_their_schedules() {
         operator.run("--environment staging flag create sale");
         operator.run("--environment staging flag on sale --at +1d");
         let delete = "environment delete staging";
-        assert_warns(
+        assert_asks(
             operator,
             delete,
             &["This cancels the scheduled change of sale"],
         );
 
         operator.run("flag on sale --at +1d");
-        assert_warns(operator, "flag archive sale", &["scheduled change of sale"]);
+        assert_asks(operator, "flag archive sale", &["scheduled change of sale"]);
     });
 }
 
@@ -346,7 +366,7 @@ fn a_write_names_the_launch_that_will_no_longer_apply() {
     play(|operator| {
         plan_launch(operator);
         assert_quiet(operator, &["flag set cart --update --owner web"]);
-        let warnings = operator.warnings("experiment run cart --metric purchase");
+        let warnings = operator.refusal("experiment run cart --metric purchase");
         assert_matches(&warnings, "The scheduled change of cart on .* will fail");
     });
 }
@@ -371,7 +391,7 @@ fn a_schedule_names_the_rollout_that_it_will_end() {
         start_rollout(operator, "cart", "--by-time");
         assert_quiet(operator, &["schedule create cart --at +1h --owner web"]);
         let replace = r#"schedule create cart --at +2h --rule 'plan = "staff" -> on'"#;
-        assert_warns(operator, replace, &["ends the rollout of cart"]);
+        assert_asks(operator, replace, &["ends the rollout of cart"]);
     });
 }
 

@@ -7,15 +7,13 @@ use super::Caller;
 use crate::stories::assert_says;
 
 const RUN: &str =
-    "experiment run cart --metric purchase --secondary purchase:revenue --guardrail refund";
+    "experiment run cart --metric purchase --secondary purchase:revenue --guardrail refund:lower";
 const RUN_ANOTHER: &str = "experiment run cart --metric signup";
 
 fn play(steps: fn(&Caller<'_>)) {
     Story::play(1, |story| {
         let operator = Caller::of(story);
-        operator.run(
-            "flag set cart --type boolean --variant on=true --variant off=false --default off",
-        );
+        operator.create_without_safe_variant("cart", "off");
         steps(&operator);
     });
 }

@@ -1,4 +1,4 @@
-//! A flags file with `drift: keep` undoes only what it changed, and merges with people's edits.
+//! A flags file undoes only what it changed, and merges with people's edits.
 
 use serde_json::{Value, json};
 
@@ -127,10 +127,8 @@ fn a_switch_off_outlasts_a_merge_until_the_file_changes_it() {
         operator.run("flag off wallet");
         let document = json!({"flags": {"wallet": turned_on()}});
         let plain = write(operator, "plain.json", &document.to_string());
-        assert_says(
-            &operator.warnings(&format!("apply {plain}")),
-            "turns wallet back on",
-        );
+        apply(operator, &plain);
+        assert_eq!(operator.flag("wallet")["disabled"], true);
     });
 }
 
@@ -143,8 +141,7 @@ fn one_file_of_a_folder_turns_no_flag_back_on() {
         apply(operator, &folder_of(&path));
         operator.run("flag off search");
 
-        let refusal = outcome(operator, &format!("apply {part}"), CONFLICT);
-        assert_says(text(&refusal), "apply the whole folder");
+        assert_says(text(&apply(operator, &part)["drift"][0]), "its state stays");
         assert_eq!(operator.flag("search")["disabled"], true);
     });
 }
@@ -243,12 +240,21 @@ fn the_first_apply_of_an_export_knows_who_changed_what() {
             "flag on tours",
         ]);
         let export = operator.run("export --drift keep");
-        operator.run("flag off tours");
-        let edited = export.replace("  maps:\n", "  maps:\n    owner: geo\n");
+        operator.run_all(&[
+            "flag off tours",
+            "flag set maps --update --description Ours",
+        ]);
+        let edited = export.replace(
+            "  maps:\n",
+            "  maps:\n    owner: geo\n    description: Theirs\n",
+        );
         let path = write(operator, "flags.yaml", &edited);
         let report = outcome(operator, &format!("apply {path}"), CONFLICT);
         assert_eq!(items(&report["conflicts"]).len(), 1, "{report}");
-        assert_says(text(&report["conflicts"][0]), "flags.tours");
+        assert_says(
+            text(&report["conflicts"][0]),
+            "flags.maps: its description has changed both",
+        );
 
         operator.run(&format!("apply --keep {path}"));
         assert_eq!(operator.flag("maps")["owner"], "geo");

@@ -214,8 +214,8 @@ fn new_rules_keep_the_audience_of_an_experiment() {
         operator.run_all(&[
             "flag create cart",
             "experiment run cart --metric buy --for 'seats = 1'",
-            "flag set cart --update --rule 'age = 1 -> on'",
-            "schedule create cart --at +1h --rule 'age = 2 -> on'",
+            "flag set cart --update --rule 'age = 1 -> on' --yes",
+            "schedule create cart --at +1h --rule 'age = 2 -> on' --yes",
         ]);
         operator.await_schedules();
         assert_eq!(operator.variant("cart", &json!({"age": 2})), "on");
@@ -300,13 +300,8 @@ fn a_metric_names_what_it_resets_or_changes_one_field() {
         assert_eq!(updated, expected);
 
         assert_eq!(operator.json("metric set wait --window 3d")["kind"], "MEAN");
-        let warning = operator.attempt("metric set wait --event view").stderr;
-        for reset in [
-            "kind (was mean)",
-            "direction (was lower",
-            "window (was 3d",
-            "--update",
-        ] {
+        let warning = operator.refusal("metric set wait --event view");
+        for reset in ["kind (was mean)", "window (was 3d", "--update"] {
             assert_says(&warning, reset);
         }
     });
@@ -316,12 +311,13 @@ fn a_metric_names_what_it_resets_or_changes_one_field() {
 fn a_replacement_names_what_it_removes() {
     play(|operator| {
         let define_fee = format!("flag set fee {PRICES}");
+        let replace_fee = format!("{define_fee} --yes");
         operator.run_all(&[
             &format!("{define_fee} --tag web --owner ada"),
             "flag force fee --unit bo --variant large",
             "segment set big --clause 'seats > 9'",
             "environment set --metadata shop=1",
-            "guardrail set fee --metric errors:limit=9%,hold-only",
+            "guardrail set fee --metric errors:limit=9%,hold-only,lower",
             &format!("--environment staging {define_fee}"),
             "telemetry configure --segments plan",
             "flag create cart",
@@ -330,12 +326,12 @@ fn a_replacement_names_what_it_removes() {
         ]);
         for (line, named) in [
             (
-                "environment promote --from staging --to production --dry-run",
-                "owner, tags of fee",
+                "environment promote --from staging --to production --keep-labels=false --dry-run",
+                "owner, tags",
             ),
             ("flag set fee --update --tag app", "removes the tag web"),
             (
-                define_fee.as_str(),
+                replace_fee.as_str(),
                 "resets its owner; its tags; its overrides",
             ),
             (
@@ -356,7 +352,7 @@ fn a_replacement_names_what_it_removes() {
             ),
             (
                 "guardrail set fee --metric errors:limit=7% --dry-run",
-                "errors:limit=9%,telemetry,hold-only",
+                "errors:limit=9%,lower,telemetry,hold-only",
             ),
         ] {
             operator.assert_ends(line, 0, named);

@@ -5,6 +5,7 @@
 mod approvals;
 mod commands;
 mod consequences;
+mod defaults;
 mod experiment_run;
 mod files;
 mod merges;
@@ -132,6 +133,18 @@ impl<'a> Caller<'a> {
     fn flag_in(&self, environment: &str, key: &str) -> Value {
         let name = format!("environments/{environment}/flags/{key}");
         self.api("FlagService/GetFlag", &json!({"name": name}))
+    }
+
+    /// Creates a boolean flag that has no safe variant, which only the API does by default.
+    #[track_caller]
+    fn create_without_safe_variant(&self, key: &str, default: &str) {
+        let flag = json!({
+            "name": format!("{PRODUCTION}/flags/{key}"),
+            "type": "VALUE_TYPE_BOOLEAN",
+            "variants": {"on": true, "off": false},
+            "defaultVariant": default,
+        });
+        self.api("FlagService/SetFlag", &json!({"flag": flag}));
     }
 
     /// The kind of the flag's status in each environment.

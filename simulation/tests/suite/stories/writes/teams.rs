@@ -206,8 +206,7 @@ fn an_editor_of_staging_requests_a_change_of_production() {
         let developer = admin.add("dev", "view edit@staging");
         admin.run("flag set ranking --update --owner search --tag web --client");
         developer.run("--environment staging flag on ranking");
-        let promote =
-            "environment promote --from staging --to production --flag ranking --keep-labels";
+        let promote = "environment promote --from staging --to production --flag ranking";
         developer.refusal(promote);
         let request = format!("change submit --id copy --reason Tested -- {promote}");
         assert_eq!(developer.json(&request)["state"], "PENDING");

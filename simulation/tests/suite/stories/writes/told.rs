@@ -423,7 +423,7 @@ fn an_edit_that_ends_a_rollout_is_told_too() {
         create_flags(operator);
         operator.run("rollout start cart --by-time --stages 50:1h,100");
         let chat = Webhook::create(operator, "chat", "--event rollout.cancelled,change.flag");
-        operator.run("flag archive cart");
+        operator.run("flag archive cart --yes");
 
         chat.assert_hears(&["rollout.cancelled cart", "change.flag cart"]);
         assert_says(&chat.summary(1), "(archive, version");
@@ -453,7 +453,7 @@ fn a_review_names_the_author_and_the_objection() {
 fn a_change_of_guardrails_is_told() {
     play(|operator| {
         create_flags(operator);
-        operator.run("metric set orders --event order");
+        operator.run("metric set orders --event order --direction higher");
         let chat = Webhook::create(operator, "chat", "--flag cart");
         operator.run_all(&[
             "guardrail set cart --metric orders",
@@ -473,7 +473,7 @@ fn a_change_of_guardrails_is_told() {
 fn an_edit_of_a_guardrails_metric_is_told() {
     play(|operator| {
         create_flags(operator);
-        operator.run("metric set orders --event order");
+        operator.run("metric set orders --event order --direction higher");
         operator.run("guardrail set cart --metric orders");
         let chat = Webhook::create(operator, "chat", "--flag cart --event change.flag");
         operator.run("metric set orders --update --event purchase");

@@ -4,6 +4,7 @@ use featureops_proto::v1;
 
 use super::{Finding, finding};
 use crate::stories::matrix::crowd::{CROWD, Users};
+use crate::stories::matrix::doors::Door;
 use crate::stories::matrix::operations::Subject;
 use crate::stories::matrix::step::Record;
 use crate::stories::matrix::view::View;
@@ -127,7 +128,9 @@ impl Disturbances {
 
     fn of_guardrails(&mut self, before: &View, after: &View) {
         let goes_on = after.rollout().is_some() || after.experiment().is_some();
-        let is_lifted = before.is_reduced() && !after.is_reduced() && goes_on && after.is_serving();
+        let has_undone = after.cart().rollout_undone && !before.cart().rollout_undone;
+        let can_grow = goes_on && after.is_serving() && !has_undone;
+        let is_lifted = before.is_reduced() && !after.is_reduced() && can_grow;
         self.add_if(is_lifted, Subject::Guardrail, "a guardrail's pause ends");
         let may_act = |view: &View| {
             view.guard_status()
@@ -248,6 +251,58 @@ pub fn named(record: &Record) -> Vec<Finding> {
                 &answer.text,
             ));
         }
+    }
+    findings
+}
+
+/// An unconfirmed write changes nothing, a stop needs no confirmation, and a write that spoils an experiment needs one.
+pub fn confirmed(record: &Record) -> Vec<Finding> {
+    const STOPS: [&str; 6] = [
+        "flag off",
+        "trip",
+        "alarm",
+        "freeze add",
+        "unit erase",
+        "rollout cancel",
+    ];
+    let Record {
+        step,
+        before,
+        after,
+        ..
+    } = record;
+
+    // At the other doors, time passes or a colleague edits before the first attempt.
+    let doors = [
+        Door::Command,
+        Door::Request,
+        Door::LaterChange,
+        Door::Schedule,
+    ];
+    if record.actor != Actor::Author || !doors.contains(&step.door) {
+        return Vec::new();
+    }
+
+    let Some([untouched, refused]) = &record.unconfirmed else {
+        let goes_on = before.experiment().is_some() && after.experiment().is_some();
+        let is_spoilt = step.door == Door::Command && goes_on && has_new_value(before, after);
+        let cause = "a variant of the experiment gets another value without it";
+        return Vec::from_iter(is_spoilt.then(|| finding(cause, &record.answer.text)));
+    };
+
+    let mut findings = Vec::new();
+    if untouched != refused {
+        let fields = untouched.changed_fields(refused);
+        findings.push(finding(
+            "the refused write changed the state",
+            format!("{fields:?}"),
+        ));
+    }
+    if STOPS
+        .iter()
+        .any(|stop| step.operation.command.starts_with(stop))
+    {
+        findings.push(finding("a stop was refused", &record.answer.text));
     }
     findings
 }

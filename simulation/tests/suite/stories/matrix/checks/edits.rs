@@ -7,6 +7,7 @@ use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{EvaluationError, Flag, Reason, flag_status};
 use featureops_text::format::key_of;
 
+use super::exceptions::is_redrawn;
 use super::{Finding, finding};
 use crate::stories::matrix::crowd::{self, CROWD, Group, User, Users};
 use crate::stories::matrix::doors::Door;
@@ -85,7 +86,10 @@ fn is_kept(record: &Record, user: &User) -> bool {
 /// Whether the end of a freeze, a guardrail's pause or a rollback has let overdue schedules run, and has said so. Their effects are those of their own steps.
 pub fn has_released_schedules(record: &Record) -> bool {
     let Record { before, after, .. } = record;
-    let was_holding = before.is_frozen() || before.is_held() || before.cart().trip.is_some();
+    let was_holding = before.is_frozen()
+        || before.is_held()
+        || before.cart().trip.is_some()
+        || before.cart().rollout_undone;
     was_holding
         && after.pending_schedules().count() < before.pending_schedules().count()
         && record.answer.text.contains(RELEASED)
@@ -145,6 +149,7 @@ pub fn other_users(record: &Record) -> Vec<Finding> {
         is_done_for(record, flag)
             && (is_forced
                 || follows_default
+                || is_redrawn(&record.before, &record.after, user)
                 || (is_named && !(has_audience && is_kept(record, user))))
     })
 }
@@ -190,12 +195,33 @@ fn is_near(observed: f64, stated: f64) -> bool {
     (observed - stated).abs() <= TOLERANCE * deviation + 1e-6
 }
 
+/// An alarm either leaves the rules alone, or returns a rollout's users to its control and leaves the kill switch alone.
+fn effect_of_alarm(record: &Record) -> Vec<Finding> {
+    let Record { before, after, .. } = record;
+    let has_undone = after.cart().rollout_undone && !before.cart().rollout_undone;
+    let (true, Some(rollout)) = (has_undone, after.rollout()) else {
+        return changed(before, after, |path| {
+            !path.starts_with("flags/cart/rules") || has_advanced_by_itself(record)
+        });
+    };
+
+    let mut findings = changed(before, after, |path| !path.starts_with("flags/cart/trip"));
+    findings.extend(moved(before, after, |flag, user| {
+        let [from, to] = [before, after].map(|view| view.users()[user.number].variant);
+        flag != CART || (from == rollout.variant && to == rollout.control)
+    }));
+    findings
+}
+
 pub fn effect(record: &Record) -> Vec<Finding> {
     let Record { before, after, .. } = record;
     let operation = record.step.operation;
     let mut findings = Vec::new();
     if !record.answer.is_done || has_released_schedules(record) {
         return findings;
+    }
+    if operation.name == "alarm" {
+        findings.extend(effect_of_alarm(record));
     }
     if let Some((path, wanted)) = operation.sets
         && after.flag_field(path).as_deref() != Some(wanted)
@@ -295,7 +321,7 @@ pub fn undo(record: &Record) -> Vec<Finding> {
 
     let is_edited = then == Then::EditAndUndo;
     let mut findings = moved(&record.before, &later.view, |_, user| {
-        is_edited && user.country == "FR"
+        (is_edited && user.country == "FR") || is_redrawn(&record.before, &later.view, user)
     });
     findings.extend(changed(&record.before, &later.view, |path| {
         (is_edited && path.contains("\"FR\"")) || path.starts_with("segments/country-de")

@@ -1,8 +1,10 @@
 //! Where a promise does not hold on purpose. `docs/reference/guarantees.md` repeats this list.
 
 use super::Finding;
+use crate::stories::matrix::crowd::User;
 use crate::stories::matrix::doors::Door;
 use crate::stories::matrix::step::Record;
+use crate::stories::matrix::view::View;
 
 struct Exception {
     checks: &'static [&'static str],
@@ -10,7 +12,7 @@ struct Exception {
 }
 
 const EXCEPTIONS: &[Exception] = &[
-    // Turning a flag that is off on for some users drops the rules that served others, because those would get it too.
+    // Turning a flag that is off on for some users drops the rules that served others, if that is confirmed.
     Exception {
         checks: &["other fields keep their value"],
         applies: |record, finding| {
@@ -34,15 +36,6 @@ const EXCEPTIONS: &[Exception] = &[
         checks: &["outsiders change nothing"],
         applies: |record, _| record.step.operation.name == "reject-request",
     },
-    // `metric set` replaces a metric's definition, and names each field that it resets.
-    Exception {
-        checks: &["other fields keep their value"],
-        applies: |record, _| {
-            let warns_of = |field| record.answer.stderr.contains(field);
-            record.step.operation.name == "redefine-metric"
-                && ["kind", "direction", "window"].into_iter().all(warns_of)
-        },
-    },
     // A freeze holds a timed ramp at its share, and moves its dates by the freeze's length.
     Exception {
         checks: &[
@@ -56,7 +49,7 @@ const EXCEPTIONS: &[Exception] = &[
             record.step.operation.command.starts_with("freeze") && is_about_ramp
         },
     },
-    // Setting an archived flag's rules or default brings the flag back, with a warning.
+    // An archived flag that comes back has its guardrails again.
     Exception {
         checks: &[
             "other fields keep their value",
@@ -66,7 +59,7 @@ const EXCEPTIONS: &[Exception] = &[
         applies: |record, finding| {
             let is_back = record.before.cart().archived && !record.after.cart().archived;
             let has_its_guardrails = finding.cause.starts_with("guards/");
-            is_back && (has_its_guardrails || record.answer.text.contains("was archived"))
+            is_back && has_its_guardrails
         },
     },
     // A sentence that names no audience rolls a flag out to the one audience that has it. The plan names that audience.
@@ -116,6 +109,21 @@ const EXCEPTIONS: &[Exception] = &[
         },
     },
 ];
+
+/// In the phase that follows a smaller audience, the users who stay in a bandit get their variants by its present shares.
+/// This exception is for single users, so that the others are still checked.
+pub fn is_redrawn(before: &View, after: &View, user: &User) -> bool {
+    let [old, new] = [before, after].map(|view| view.cart().allocation.clone().unwrap_or_default());
+    let stays = [before, after]
+        .iter()
+        .all(|view| view.users()[user.number].is_in_experiment);
+
+    stays
+        && old.allocation_version > 1
+        && new.experiment_number == old.experiment_number
+        && new.generation > old.generation
+        && new.weights_basis_points == old.weights_basis_points
+}
 
 pub fn covers(check: &str, finding: &Finding, record: &Record) -> bool {
     EXCEPTIONS

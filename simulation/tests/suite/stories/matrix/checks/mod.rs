@@ -33,7 +33,7 @@ const fn check(name: &'static str, run: fn(&Record) -> Vec<Finding>) -> Check {
     Check { name, run }
 }
 
-pub const CHECKS: [Check; 22] = [
+pub const CHECKS: [Check; 23] = [
     check("other users keep their variant", edits::other_users),
     check("other fields keep their value", edits::other_fields),
     check("the write takes effect", edits::effect),
@@ -44,6 +44,10 @@ pub const CHECKS: [Check; 22] = [
     check("the same share serves the same users", edits::same_users),
     check("nothing changes by itself", edits::quiet_time),
     check("a write names what it disturbs", consequences::named),
+    check(
+        "a destructive write waits for confirmation",
+        consequences::confirmed,
+    ),
     check(
         "healthy use shows no warning",
         consequences::no_false_warning,

@@ -4,15 +4,18 @@ use featureops_proto::v1;
 use featureops_text::format::key_of;
 
 use super::edits::{changed, has_released_schedules, moved};
+use super::exceptions::is_redrawn;
 use super::{Finding, finding};
+use crate::stories::matrix::crowd::User;
 use crate::stories::matrix::step::{Record, Then};
 use crate::stories::matrix::view::{CART, View};
 use crate::stories::matrix::world::Actor;
 
-/// The users who get another variant than `off`, and did not get it before.
-fn exposed(before: &View, after: &View) -> Vec<Finding> {
+/// The users who get another variant than `off`, and did not get it before, unless `may_move` allows that.
+fn exposed(before: &View, after: &View, may_move: impl Fn(&User) -> bool) -> Vec<Finding> {
     moved(before, after, |flag, user| {
         flag.starts_with("staging")
+            || may_move(user)
             || ["off", ""].contains(&after.served[flag][user.number].variant)
     })
 }
@@ -56,7 +59,7 @@ pub fn approval(record: &Record) -> Vec<Finding> {
     }
     let before = &record.before;
     let after = record.last_view();
-    let mut findings = exposed(before, after);
+    let mut findings = exposed(before, after, |user| is_redrawn(before, after, user));
     findings.extend(started(before, after));
     let served: Vec<_> = after.users().iter().map(|served| served.variant).collect();
     findings.extend(changed(before, after, |path| {
@@ -157,9 +160,12 @@ pub fn teams(record: &Record) -> Vec<Finding> {
     findings
 }
 
-/// In a freeze, in a guardrail's pause and under a kill switch, only a person's command gives `cart` to more users.
+/// In a freeze, in a guardrail's pause and after a rollback, only a person's command gives `cart` to more users.
 pub fn pause(record: &Record) -> Vec<Finding> {
-    let is_paused = |view: &View| view.is_frozen() || view.is_held() || view.cart().trip.is_some();
+    let is_paused = |view: &View| {
+        let cart = view.cart();
+        view.is_frozen() || view.is_held() || cart.trip.is_some() || cart.rollout_undone
+    };
     let start = match record.actor {
         Actor::Agent => &record.before,
         Actor::Author if record.step.then == Then::Wait => &record.after,
@@ -168,7 +174,7 @@ pub fn pause(record: &Record) -> Vec<Finding> {
     if !is_paused(start) {
         return Vec::new();
     }
-    let mut findings = exposed(start, record.last_view());
+    let mut findings = exposed(start, record.last_view(), |_| false);
     findings.retain(|found| found.cause.contains(CART));
     if start.is_frozen() && !start.is_held() {
         findings

@@ -85,6 +85,7 @@ fn waiting(view: &View, now_ms: i64) -> Vec<(&'static str, &str)> {
         "a kill switch",
         CART,
     );
+    add_if(view.cart().rollout_undone, "an undone rollout", CART);
     // The autopilot goes on by itself without a variant that it has removed.
     add_if(view.is_stepped_down(), "a guardrail's reduction", CART);
     let needs_person = |campaign: &v1::Campaign| campaign.needs_approval || campaign.paused_itself;

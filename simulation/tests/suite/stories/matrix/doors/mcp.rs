@@ -57,18 +57,22 @@ pub fn apply_change(world: &World<'_>, sentence: &str) -> Answer {
     let address = world
         .mcp_address
         .get_or_init(|| start_server(world.story, &world.person));
-    let arguments = json!({"text": sentence, "reason": REASON});
-    world.note(&format!(
-        "{}: MCP apply_change {arguments}",
-        world.actor.name()
-    ));
-    let result = call_tool(
-        world.story,
-        &world.person,
-        address,
-        "apply_change",
-        &arguments,
-    );
+    let call = |arguments: Value| {
+        let actor = world.actor.name();
+        world.note(&format!("{actor}: MCP apply_change {arguments}"));
+        call_tool(
+            world.story,
+            &world.person,
+            address,
+            "apply_change",
+            &arguments,
+        )
+    };
+
+    let mut result = call(json!({"text": sentence, "reason": REASON}));
+    if result.to_string().contains("repeat the call with confirm") {
+        result = call(json!({"text": sentence, "reason": REASON, "confirm": true}));
+    }
     let content = &result["structuredContent"];
     let is_waiting = content["pendingChange"]
         .as_str()

@@ -314,7 +314,7 @@ fn apply(
     meanwhile: &mut dyn FnMut(),
 ) -> Answer {
     let story = world.story;
-    let mut file = world.colleague.json("export --drift keep");
+    let mut file = world.colleague.json("export --drift keep --yes");
     // The story's clock stands still, and an export counts an edit of its own instant as seen.
     story.wait(std::time::Duration::from_secs(2));
 
@@ -342,7 +342,7 @@ fn apply(
         meanwhile();
     }
     let path = story.file("flags.json", file.to_string());
-    let line = format!("apply {path} --prune --fail-on-held --reason '{REASON}'");
+    let line = format!("apply {path} --prune --reason '{REASON}'");
     let output = world.attempt(&line);
     let mut answer = Answer::of(&output, &line);
     // A flag that `--prune` leaves is named.

@@ -376,10 +376,11 @@ pub static ALL: &[Operation] = &[
         .reach(UnderWay)
         .users(All)
         .keeping_order()
-        .fields(&["flags/cart/trip"]),
+        // The check of its effect allows either the kill switch or the rollout's rule.
+        .fields(&["flags/cart/trip", "flags/cart/rules/always", "flags/cart/rules/*\"DE\""]),
     operation("resume", "resume cart --reason {why}")
         .home("kill-switch")
-        .when(|view| view.cart().trip.is_some())
+        .when(|view| view.cart().trip.is_some() || view.cart().rollout_undone)
         .users(All)
         .keeping_order()
         // A rollout starts again from its first stage.

@@ -78,9 +78,14 @@ pub static ALL: &[Operation] = &[
         .home("draft")
         .when(|view| view.segments.len() > 1)
         .fields(&["segments/country-de", "segments/spare"]),
-    operation("redefine-metric", "metric set cost --event call")
-        .reach(Home)
-        .fields(&["metrics/cost/event"]),
+    operation(
+        "redefine-metric",
+        "metric set cost --event call --kind mean --window 1d",
+    )
+    .reach(Home)
+    // It would reset a unit, which takes --yes.
+    .when(|view| view.metrics.iter().all(|metric| metric.unit.is_empty()))
+    .fields(&["metrics/cost/event"]),
     operation("metric-event", "metric set cost --update --event call")
         .reach(Home)
         .fields(&["metrics/cost/event"])
@@ -109,7 +114,8 @@ pub static ALL: &[Operation] = &[
     .fields(&["holdouts/quarter"])
     .undo_if(
         |view| {
-            view.experiment().is_none()
+            // A campaign's next round would use it.
+            (view.experiment().is_none() || view.campaign().is_none())
                 && view
                     .holdouts
                     .iter()

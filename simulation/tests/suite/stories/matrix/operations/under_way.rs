@@ -103,7 +103,7 @@ pub static ALL: &[Operation] = &[
         .when(|view| !view.guards.is_empty())
         .fields(&["guards/cart"])
         .steers(&[Guardrail]),
-    operation("default-guardrails", "guardrail defaults --on-harm undo").reach(UnderWay),
+    operation("default-guardrails", "guardrail defaults --on-harm trip").reach(UnderWay),
     operation("experiment", "experiment run cart --metric buy --guardrail fault --hypothesis {why}")
         .users(EveryoneElse)
         .fields(&["flags/cart/disabled", "flags/cart/autonomy/growth"])

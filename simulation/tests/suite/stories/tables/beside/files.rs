@@ -137,6 +137,61 @@ fn repeats_are_found_under_other_usual_names() {
 }
 
 #[test]
+fn users_in_both_variants_block_both_commands() {
+    Story::play(1, |story| {
+        // Every visit drew its own variant, and visits of the new one pay more often.
+        let file_of = |column: &str, values: usize| {
+            let row = |visit: usize| {
+                let paid = u8::from(visit / 2 % 10 <= 3 * (visit % 2));
+                let variant = VARIANTS[visit % 2];
+                format!("v{},{variant},{},{paid}", visit % values, visit / 20 % 3)
+            };
+            csv(
+                story,
+                &format!("{column},variant,tier,paid"),
+                (0..900).map(row),
+            )
+        };
+
+        let file = file_of("visitor_id", 225);
+        let analysis = analyze(story, &file, "");
+        let cause = "visitor_id repeats a user in 675 rows and has 225 users in two variants";
+        assert_eq!(analysis["decisions"][0]["decision"], "blocked");
+        assert_says(&analysis["hygiene"].to_string(), cause);
+        assert_says(&uplift(story, &file, "")["summary"].to_string(), cause);
+
+        // Three units of measure are no users.
+        let analysis = analyze(story, &file_of("unit", 3), "");
+        assert_eq!(analysis["decisions"][0]["decision"], "ship");
+    });
+}
+
+#[test]
+fn scores_hold_no_formula_and_keep_other_ids_as_they_are() {
+    Story::play(1, |story| {
+        let odd_ids = ["=2*3", "@sum", "-2+5", "+4930123", "-8123", "\"a,b\""];
+        let row = |user: usize| {
+            let id = odd_ids
+                .get(user)
+                .map_or_else(|| format!("u{user}"), |id| (*id).to_owned());
+            let paid = u8::from((user / 2).is_multiple_of(5));
+            format!("{id},{},{},{paid}", VARIANTS[user % 2], user / 20 % 3)
+        };
+        let file = csv(story, "user_id,variant,tier,paid", (0..1_000).map(row));
+        let scores = story.file("scores.csv", "");
+        uplift(story, &file, &format!("--scores {scores}"));
+
+        let mut reader = ::csv::Reader::from_path(scores).unwrap();
+        let rows = reader.records().take(7);
+        let ids: Vec<String> = rows.map(|row| row.unwrap()[4].to_owned()).collect();
+        assert_eq!(
+            ids,
+            ["'=2*3", "'@sum", "'-2+5", "+4930123", "-8123", "a,b", "u6"]
+        );
+    });
+}
+
+#[test]
 fn a_row_without_a_variant_counts_in_neither_command() {
     Story::play(1, |story| {
         let tested = (0..2_000).map(|user: usize| {
