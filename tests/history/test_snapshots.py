@@ -16,7 +16,7 @@ class Snapshots(unittest.TestCase):
         node = start_node(self.enterContext(ExitStack()), f"--set=snapshot_every_entries={SNAPSHOT_ENTRIES}")
         flag = "{variants: {'on': true, 'off': false}, defaultVariant: 'off', safeVariant: 'off'}"
         flags = [f"  {key}: {flag}" for key in FLAGS]
-        guardrails = [f"  {key}: {{rules: [{{metric: failed}}]}}" for key in FLAGS]
+        guardrails = [f"  {key}: {{rules: [{{metric: failed, higherIsBetter: false}}]}}" for key in FLAGS]
         file = Path(node.folder, "flags.yaml")
         file.write_text("\n".join(["flags:", *flags, "guardrails:", *guardrails]))
         node.run(f"apply {file}")

@@ -72,7 +72,12 @@ class Agreement(NodeTest):
     def set_flag(self, environment: str, key: str, flag: Json) -> None:
         """Also gives `flag` the buckets that the node keeps for its sticky splits."""
         named = flag | {"name": f"environments/{environment}/flags/{key}", "forClients": True}
-        stored = self.post("/featureops.v1.FlagService/SetFlag", {"flag": named})
+        # A generated flag can have a ramp that nobody reaches.
+        confirmed = {"featureops-confirm": "yes"}
+        status, stored = self.node.post(
+            "/featureops.v1.FlagService/SetFlag", {"flag": named}, confirmed, self.node.secret()
+        )
+        self.assertEqual(status, 200, stored)
         for split, kept in zip(generated.sticky_splits(flag), generated.sticky_splits(stored), strict=True):
             split["runs"] = kept["runs"]
             for arm, variant in enumerate(split["variants"]):
