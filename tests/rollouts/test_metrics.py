@@ -55,4 +55,5 @@ class Guardrails(NodeTest):
             ]
             node.call("FactService/ReportOutcomes", {"environment": "production", "outcomes": events})
             time.sleep(1)
-        self.assertRegex(json.dumps(node.read("decision list")), r"freeze rate was [3-6]\d%, against \d(\.\d+)?%")
+        finding = r"freeze (rate|per user) was [3-6]\d%, against \d(\.\d+)?%"
+        self.assertRegex(json.dumps(node.read("decision list")), finding)

@@ -83,7 +83,8 @@ class Queries(WorldTest):
         shared = self.guarded("shared", 'vector(0.5) + 0 * scalar(max(errors{variant="{{variant}}"}))')
         self.until("the step back", lambda: "whether the flag is the cause" in str(shared.reductions()))
         self.until("an incident", lambda: "errors was 0.5" in str(shared.listed("Incident")))
-        self.assertFalse({"trip", "rolloutUndone"} & shared.flag().keys())
+        self.assertNotIn("trip", shared.flag())
+        self.assertFalse(shared.flag()["rolloutUndone"])
         self.values = {"on": 0.2, "off": 0.011}
         self.until("the rollback", lambda: good.rollout()["state"] == "ROLLED_BACK")
         self.assertIn("errors was 0.2, against a limit of 0.01 (variant 'on')", good.reductions()[0]["reason"])

@@ -413,7 +413,7 @@ fn a_second_experiment_is_independent_of_the_first_and_of_a_split() {
 
         let mut rounds = vec![shop.evaluate(400).await];
         shop.run(
-            "flag set cart --type boolean --variant on=true --variant off=false --default off --safe off",
+            "flag set cart --type boolean --variant on=true --variant off=false --default off --safe off --yes",
         );
         for key in ["test", "again"] {
             shop.run(&format!("{} --policy fixed", CREATE.replace("test", key)));

@@ -254,7 +254,7 @@ impl Audience {
         }
     }
 
-    /// The same flags and segments, as the command in hand found them.
+    /// The flags and segments of this audience, as the command in hand found them.
     fn before_command(&self, state: &State) -> Self {
         let environment = &self.flag.environment;
         let mut earlier = self.clone();

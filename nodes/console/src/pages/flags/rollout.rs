@@ -7,6 +7,7 @@ use v1::change_rollout_request::Action;
 use v1::rollout::State;
 
 use super::{change, kill_switch, release};
+use crate::consequences;
 use crate::pages::prelude::*;
 use crate::pages::{guardrails, metrics};
 
@@ -141,6 +142,7 @@ pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Html {
                 @if rollout.undone.is_some() && cx.may(Role::Operate) {
                     (cx.confirm("resume", "Resume", "primary", html! {
                         p { "The rollout starts again from its first stage." }
+                        (consequences::reversible_shown())
                         (cx.field("reason", "Reason").required())
                     }))
                 }
