@@ -37,6 +37,7 @@ mod snapshot;
 pub mod standing;
 mod state;
 pub mod store;
+pub mod traffic;
 mod webhooks;
 
 pub use access::accounts;

@@ -1,0 +1,16 @@
+//! The gate: every automatic increase of traffic, and every increase by an agent, asks it first.
+//!
+//! ```text
+//!   does the change raise exposure? ── no ──> it goes ahead
+//!                 │ yes
+//!   State::holds(flag) ── blocks(hold, mover) for any? ── yes ──> it waits, and its clock stops
+//! ```
+//!
+//! A proposer asks before it proposes, and the state machine asks again when it applies the entry.
+//! Reports ask the same functions, so what they call waiting does wait.
+
+mod holds;
+mod table;
+
+pub use holds::{ActiveHold, Hold, HoldEnd};
+pub use table::{Answer, Mover, answer, blocks};
