@@ -7,6 +7,7 @@ mod holdout;
 pub mod internal;
 mod metric;
 mod name;
+mod ramp;
 mod time;
 mod weights;
 mod wire;

@@ -2,7 +2,7 @@
 
 use crate::v1::condition::Operator;
 use crate::v1::rule::Serve;
-use crate::v1::{Condition, Flag, Rule, SetFlagRequest, ValueType};
+use crate::v1::{Condition, Flag, Ramp, Rule, SetFlagRequest, ValueType};
 
 macro_rules! fields {
     ($($field:ident $name:literal $kind:ident,)*) => {
@@ -80,18 +80,65 @@ pub fn definition(flag: &Flag) -> Flag {
     }
 }
 
-/// The part of a definition that decides what clients get.
+/// The part of a definition that decides what clients get. It lacks the clocks of ramps, so no hold counts as an edit.
 #[must_use]
 pub fn serving(flag: &Flag) -> Flag {
     let mut part = only(flag, |kind| kind == Kind::Serving);
     part.disabled_serves_safe &= part.disabled;
     part.disabled_serves_off &= part.disabled_serves_safe;
     part.rules.iter_mut().for_each(|rule| rule.name.clear());
+    clear_clocks(&mut part.rules);
     part
 }
 
-/// Removes the bucket maps of sticky splits, which each environment keeps for itself.
+/// The rule's timed ramp, if it serves one.
+#[must_use]
+pub const fn ramp_of(rule: &Rule) -> Option<&Ramp> {
+    match &rule.serve {
+        Some(Serve::Ramp(ramp)) => Some(ramp),
+        _ => None,
+    }
+}
+
+/// Removes the clocks of timed ramps, which only the state machine sets.
+pub fn clear_clocks(rules: &mut [Rule]) {
+    for rule in rules {
+        if let Some(Serve::Ramp(ramp)) = &mut rule.serve {
+            ramp.clock = None;
+        }
+    }
+}
+
+/// Gives each ramp the clock that it has in `present`. It is the same ramp if it starts alike, and has the same id or audience.
+pub fn keep_clocks(definition: &mut Flag, present: &Flag) {
+    for rule in &mut definition.rules {
+        let Some(Serve::Ramp(ramp)) = &mut rule.serve else {
+            continue;
+        };
+        let starts_alike = |known: &&Ramp| {
+            known.variant == ramp.variant
+                && known.start_time == ramp.start_time
+                && known.start_basis_points == ramp.start_basis_points
+        };
+
+        let by_id = present.rules.iter().filter(|old| old.id == rule.id);
+        let by_audience = present
+            .rules
+            .iter()
+            .filter(|old| old.conditions == rule.conditions);
+        let known = by_id
+            .chain(by_audience)
+            .filter_map(ramp_of)
+            .find(starts_alike);
+        if let Some(known) = known {
+            ramp.clock = known.clock;
+        }
+    }
+}
+
+/// Removes the bucket maps of sticky splits and the clocks of ramps, which each environment keeps for itself.
 pub fn clear_maps(rules: &mut [Rule]) {
+    clear_clocks(rules);
     for rule in rules {
         if let Some(Serve::Split(split)) = &mut rule.serve {
             split.runs.clear();
@@ -99,7 +146,7 @@ pub fn clear_maps(rules: &mut [Rule]) {
     }
 }
 
-/// The paths of the fields in which two definitions differ, apart from bucket maps.
+/// The paths of the fields in which two definitions differ, apart from bucket maps and clocks.
 #[must_use]
 pub fn differing(one: &Flag, other: &Flag) -> Vec<String> {
     let [one, other] = [one, other].map(|flag| {
