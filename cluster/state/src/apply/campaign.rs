@@ -530,6 +530,9 @@ impl State {
         if let Some(outcome) = self.campaign_round_outcome(environment, campaign) {
             self.close_round(ctx, environment, campaign, outcome, effects);
         }
+        if !self.is_below_current_level() {
+            self.end_left_pause(ctx, &key(environment, &campaign.flag));
+        }
         if default != campaign.champion {
             self.replace_champion(environment, campaign, default);
         }

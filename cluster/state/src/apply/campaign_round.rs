@@ -118,10 +118,13 @@ fn names(round: &CampaignRound) -> String {
 impl State {
     fn check_may_act(&self, environment: &str, campaign: &Campaign) -> Result<(), Refusal> {
         require_state(campaign, Status::Active)?;
-        match self
-            .campaign_interruption(environment, campaign)
-            .or_else(|| self.campaign_hold(environment, campaign))
-        {
+        let hold = if self.is_below_current_level() {
+            self.listed_campaign_hold(environment, campaign)
+        } else {
+            self.campaign_hold(environment, campaign)
+        };
+
+        match self.campaign_interruption(environment, campaign).or(hold) {
             Some(reason) => refuse(ErrorCode::StaleDecision, "name", &campaign.name, reason),
             None => Ok(()),
         }

@@ -53,7 +53,7 @@ impl State {
 
     /// Checks that a guard's decision about a rollout can be applied. Returns the flag's new definition, if the
     /// decision changes it.
-    pub(super) fn check_course(
+    pub(crate) fn check_course(
         &self,
         flag: &Key,
         decision: &Decision,
@@ -102,7 +102,7 @@ impl State {
             && course.basis_points_before_breach > rollout.basis_points
             && self
                 .rollout_stage(&flag.0, &flag.1)
-                .is_some_and(|stage| !stage.waits);
+                .is_some_and(|stage| !self.stage_waits(flag, &stage));
 
         let share = match guard.turn() {
             GuardTurn::Return if may_return => {

@@ -4,7 +4,7 @@
 //! or about a flag that has changed since. A slow or faulty owner therefore cannot overwrite a newer change.
 //!
 //! ```text
-//!   submit ─ fence ─ same flag version ─ same frozen moments ─ autonomy ─┬─ APPLIED   within bounds, growth not on hold
+//!   submit ─ fence ─ same flag version ─ same frozen moments ─ autonomy ─┬─ APPLIED   within bounds, and past the gate
 //!                                                                        ├─ PROPOSED  a person decides
 //!                                                                        └─ SHADOW    recorded, never applied
 //! ```
@@ -167,7 +167,11 @@ impl State {
 
         check_reserved_shares(record, &definition, decision, class, &runs)?;
 
-        let level = self.deciding_level(&flag, class);
+        let level = if self.is_below_current_level() {
+            self.deciding_level(&flag, class)
+        } else {
+            self.effective_level(&flag, class)
+        };
         let approval = self.check_ramp(record, decision)? || decision.needs_approval;
         let is_automatic = match decision.action() {
             Action::Promote => self.is_confirmed(record, &decision.variant),
@@ -202,12 +206,8 @@ impl State {
             );
         };
 
-        let growth = class != ActionClass::Trip && status != Status::Shadow;
-        if let Some((code, until)) = self.growth_held(&flag)
-            && growth
-        {
-            let message = format!("growth is held off until {until} ms of log time");
-            return refuse(code, "decision", &decision.experiment, message);
+        if class != ActionClass::Trip && status != Status::Shadow {
+            self.check_experiment_may_move(&flag, &definition, decision)?;
         }
 
         let protects = class == ActionClass::Trip && status == Status::Applied;
@@ -487,12 +487,12 @@ impl State {
     }
 
     /// Marks this flag's waiting proposals as outdated, so that nobody can approve them.
-    pub(super) fn supersede(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {
+    pub(crate) fn supersede(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {
         self.supersede_except(ctx, flag, 0, effects);
     }
 
     /// Marks this flag's waiting proposals as outdated, except those that would protect its users.
-    pub(super) fn supersede_growth(
+    pub(crate) fn supersede_growth(
         &mut self,
         ctx: &Context,
         flag: &Key,
@@ -504,24 +504,6 @@ impl State {
                     proposal.guard.is_some() || proposal.action() == Action::Trip
                 });
             if !protects {
-                self.resolve(ctx, number, Status::Superseded, "", effects);
-            }
-        }
-    }
-
-    /// Marks this flag's waiting proposals as outdated, except the rollbacks of alarms and experiments, which only a
-    /// person may turn down. The guard keeps its evidence, and proposes again for the new shares.
-    pub(super) fn supersede_for_agent(
-        &mut self,
-        ctx: &Context,
-        flag: &Key,
-        effects: &mut Vec<Effect>,
-    ) {
-        for number in self.decisions.proposed(flag) {
-            let stays = self.decisions.get(number).is_some_and(|(_, proposal)| {
-                proposal.guard.is_none() && proposal.action() == Action::Trip
-            });
-            if !stays {
                 self.resolve(ctx, number, Status::Superseded, "", effects);
             }
         }
@@ -562,7 +544,7 @@ impl State {
         }
     }
 
-    pub(super) fn resolve(
+    pub(crate) fn resolve(
         &mut self,
         ctx: &Context,
         number: u64,

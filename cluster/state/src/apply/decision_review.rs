@@ -122,6 +122,11 @@ impl State {
         decision: &Decision,
         effects: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
+        if self.needs_kill_switch(flag, experiment, decision) {
+            self.can_trip(flag, &decision.flag)?;
+            self.carry_out(ctx, flag, 0, number, Vec::new(), effects);
+            return Ok(());
+        }
         if decision.guard.is_some() {
             return self.approve_guard_decision(ctx, flag, number, decision, effects);
         }

@@ -15,8 +15,8 @@ use crate::experiments::duration::{is_under_way, planned_close_ms};
 use crate::experiments::enrollment_close_ms;
 use crate::experiments::optimizer::has_phases;
 use crate::flags::Change;
-use crate::replay::levels;
 use crate::state::{Key, key};
+use crate::traffic::Mover;
 
 /// Other weights or slots would move enrolled users, or begin a phase that nobody can enter.
 pub(super) fn check_enrolling(record: &ExperimentRecord) -> Result<(), Refusal> {
@@ -89,19 +89,22 @@ impl State {
         effects.push(flag_changed(flag));
     }
 
-    /// Whether a freeze or a guardrail's pause keeps an experiment open, because new users who now get the safe variant
+    /// Whether a hold keeps an experiment open, because new users who now get the safe variant
     /// would get another as the flag's default.
-    fn is_close_held(&self, record: &ExperimentRecord) -> bool {
-        if self.feature_level() < levels::APPROVAL_BY_EFFECT
-            || enrollment_close_ms(record).is_some()
-        {
+    fn stays_open(&self, record: &ExperimentRecord) -> bool {
+        if enrollment_close_ms(record).is_some() {
             return false;
         }
         let Some(design) = &record.definition else {
             return false;
         };
         let id = key(&record.environment, &design.flag);
-        if self.frozen_until(&id.0).is_none() && self.guard_hold_ms(&id) == 0 {
+        let is_held = if self.is_below_current_level() {
+            self.is_close_held(&id)
+        } else {
+            self.is_blocked(&id, Mover::Step)
+        };
+        if !is_held {
             return false;
         }
 
@@ -125,7 +128,7 @@ impl State {
         let is_due = |record: &ExperimentRecord| {
             is_under_way(record)
                 && planned_close_ms(record).is_some_and(|ms| ms <= ctx.now_ms)
-                && !self.is_close_held(record)
+                && !self.stays_open(record)
         };
         let due: Vec<u32> = self
             .unarchived_experiments()

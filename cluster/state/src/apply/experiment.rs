@@ -26,6 +26,7 @@ use crate::flags::{Change, check_etag, parse};
 use crate::ledger::Ledger;
 use crate::replay::levels;
 use crate::state::{Key, MAX_ROUTES, Route, key};
+use crate::traffic::Hold;
 
 /// Experiments that count a metric, ended ones whose window is open among them.
 const MAX_ENDED_ROUTES: usize = 512;
@@ -257,6 +258,9 @@ impl State {
 
             // What a person did before the start is what the experiment starts from.
             stored.cool_down_until_ms = 0;
+        }
+        if !self.is_below_current_level() {
+            self.end_left_pause(ctx, flag);
         }
 
         Ok(())
@@ -592,7 +596,12 @@ impl State {
             .get(flag)
             .is_some_and(|stored| stored.experiment == number)
         {
+            let was_paused =
+                !self.is_below_current_level() && self.has_hold(flag, Hold::is_by_guardrail);
             self.reset_guard(ctx, flag);
+            if was_paused {
+                self.leave_pause(ctx, flag);
+            }
         }
 
         let mut holds = false;
@@ -622,7 +631,7 @@ impl State {
             self.change_flag(ctx, flag, Change::Set, "");
         }
         if holds {
-            self.supersede(ctx, flag, effects);
+            self.supersede_outdated(ctx, flag, effects);
             self.give_back_growth(ctx, number, flag, effects);
         }
 
@@ -686,19 +695,5 @@ impl State {
             touched: vec![number],
             ..Outcome::default()
         }
-    }
-
-    /// End of a freeze or cool-down that holds growth off now.
-    pub(super) fn growth_held(&self, flag: &Key) -> Option<(ErrorCode, i64)> {
-        let now = self.clock.now_ms();
-        if let Some(until) = self.frozen_until(&flag.0) {
-            return Some((ErrorCode::Frozen, until));
-        }
-        let until = self
-            .flags
-            .get(flag)?
-            .cool_down_until_ms
-            .max(self.guard_hold_ms(flag));
-        (until > now).then_some((ErrorCode::CoolDown, until))
     }
 }

@@ -337,31 +337,6 @@ impl State {
         self.cool_down(ctx, key);
         self.supersede_growth(ctx, key, effects);
     }
-
-    /// A command from outside the loop wins: growth rests for a while and what was proposed is overtaken.
-    pub(super) fn overrule(&mut self, ctx: &Context, key: &Key, effects: &mut Vec<Effect>) {
-        // Otherwise the end of a timed change would release the schedules that a guardrail holds.
-        let is_on = self.flags.get(key).is_some_and(|record| {
-            !record.archived && record.definition.iter().any(|flag| !flag.disabled)
-        });
-        if ctx.is_scheduled && is_on {
-            self.cool_down(ctx, key);
-            return self.supersede_growth(ctx, key, effects);
-        }
-
-        // An agent cannot remove a guardrail, so it cannot end its hold or discard its evidence either.
-        let is_agent = ctx.principal.kind() == featureops_proto::v1::principal::Kind::Agent;
-        if self.guard_hold_ms(key) != 0
-            && !(is_agent && self.feature_level() >= crate::guards::EVIDENCE_LEVEL)
-        {
-            self.reset_guard(ctx, key);
-        }
-        self.cool_down(ctx, key);
-        if is_agent && is_on && self.feature_level() >= levels::LASTING_GUARDS {
-            return self.supersede_for_agent(ctx, key, effects);
-        }
-        self.supersede(ctx, key, effects);
-    }
 }
 
 /// The definition without output fields, if other commands can rely on it.

@@ -213,7 +213,7 @@ impl State {
             .is_some_and(|course| course.breach.is_some());
 
         if plan.tripped
-            || stage.waits
+            || self.stage_waits(flag, &stage)
             || stage.next_needs_approval
             || is_stepped_back
             || stage.due_ms > ctx.now_ms
@@ -705,7 +705,7 @@ impl State {
 
     /// Ends the guard's pause of traffic increases, and discards the data that it has seen so far. Otherwise it would
     /// at once repeat the decision that a person has just overruled.
-    pub(super) fn reset_guard(&mut self, ctx: &Context, flag: &Key) {
+    pub(crate) fn reset_guard(&mut self, ctx: &Context, flag: &Key) {
         let has_progress = self
             .flags
             .get(flag)

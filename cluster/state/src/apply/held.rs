@@ -16,63 +16,18 @@
 use featureops_proto::internal::flag::serving as shown;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::principal::Kind;
-use featureops_proto::v1::{Environment, Flag, GuardProgress, Rollout};
+use featureops_proto::v1::{Environment, Flag};
 
 use super::Context;
 use crate::State;
 use crate::flags::above;
-use crate::guards::{EVIDENCE_LEVEL, rollouts};
+use crate::guards::EVIDENCE_LEVEL;
 use crate::replay::levels;
 use crate::state::{Key, key};
 
 impl State {
     fn is_bound_agent(&self, ctx: &Context) -> bool {
         ctx.principal.kind() == Kind::Agent && self.feature_level() >= levels::APPROVAL_BY_EFFECT
-    }
-
-    /// Whether a guardrail has paused a flag's traffic increases, or has taken its rollout back.
-    pub(crate) fn is_paused_by_guardrail(&self, flag: &Key) -> bool {
-        let Some(record) = self.flags.get(flag) else {
-            return false;
-        };
-        let is_taken_back = |rollout: &Rollout| {
-            record.trip.is_some()
-                || rollout.undone.is_some()
-                || rollout.course.iter().any(|course| course.breach.is_some())
-        };
-        let has_outlasted = |progress: &GuardProgress| {
-            progress.pause_binds_agents
-                || (record.archived && progress.hold_until_ms > self.log_time_ms())
-        };
-
-        self.guard_hold_ms(flag) != 0
-            || rollouts::active(record).is_some_and(is_taken_back)
-            || record.guard.as_ref().is_some_and(has_outlasted)
-    }
-
-    /// Keeps a pause in force for agents, after one of them has ended the rollout whose guardrails caused it.
-    /// The flag's other guardrails do not take over, because the agent may have added them itself.
-    pub(super) fn keep_pause_for_agents(&mut self, ctx: &Context, flag: &Key) {
-        if self.is_bound_agent(ctx)
-            && let Some(record) = self.flag_mut(flag)
-        {
-            record.guard.get_or_insert_default().pause_binds_agents = true;
-        }
-    }
-
-    /// Ends such a pause when a person changes what the flag serves.
-    pub(super) fn end_pause_for_agents(&mut self, ctx: &Context, flag: &Key) {
-        let progress = self
-            .flags
-            .get(flag)
-            .and_then(|record| record.guard.as_ref());
-        if ctx.is_human()
-            && !ctx.is_scheduled
-            && progress.is_some_and(|progress| progress.pause_binds_agents)
-            && let Some(record) = self.flag_mut(flag)
-        {
-            record.guard.get_or_insert_default().pause_binds_agents = false;
-        }
     }
 
     /// Refuses an agent's write that may widen one of these flags, if a guardrail has paused that flag or one that depends on it.

@@ -30,6 +30,7 @@ use crate::guards::rollouts::{active, at_share, next_stage, served_share};
 use crate::guards::{check_rules, rollouts};
 use crate::replay::levels;
 use crate::state::{Key, key};
+use crate::traffic::Hold;
 
 pub(crate) const MAX_STAGES: usize = 20;
 pub(crate) const MAX_STAGE_SECONDS: u32 = 366 * 86_400;
@@ -298,9 +299,13 @@ impl State {
         }
     }
 
-    /// The guardrails retire, and with them their hold.
+    /// The guardrails retire. Their hold ends with them only if a person ends the rollout.
     fn end_rollout(&mut self, ctx: &Context, flag: &Key, phase: Phase, note: String) {
-        let was_paused = self.is_paused_by_guardrail(flag);
+        let was_paused = if self.is_below_current_level() {
+            self.is_paused_by_guardrail(flag)
+        } else {
+            self.has_hold(flag, Hold::is_by_guardrail)
+        };
         if let Some(rollout) = self.rollout_mut(flag) {
             rollout.state = phase.into();
             rollout.end_time = Some(timestamp(ctx.now_ms));
@@ -324,7 +329,7 @@ impl State {
             self.reset_guard(ctx, flag);
         }
         if was_paused {
-            self.keep_pause_for_agents(ctx, flag);
+            self.leave_pause(ctx, flag);
         }
     }
 
@@ -337,7 +342,7 @@ impl State {
 
     /// An edit that changes the rollout's rule, or turns the flag off, ends the rollout.
     pub(super) fn yield_to_edit(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {
-        self.end_pause_for_agents(ctx, flag);
+        self.end_left_pause(ctx, flag);
         let is_archived = self.flags.get(flag).is_some_and(|record| record.archived);
         let Some((rollout, definition)) = self.active_rollout(flag) else {
             return;

@@ -1,7 +1,7 @@
 //! Creates, cancels and executes scheduled changes. The leader proposes execution once log time reaches them.
 //!
 //! ```text
-//!   create ─> PENDING ─┬─ execute: once, not early, not in a freeze window ─┬─> DONE    with its author's permissions
+//!   create ─> PENDING ─┬─ execute: once, not early, no increase in a hold ──┬─> DONE    with its author's permissions
 //!                      │                                                    └─> FAILED  not permitted, or does not compile
 //!                      └─ cancel ─> CANCELLED
 //! ```
@@ -38,6 +38,7 @@ use crate::flags::schedules::{
 use crate::flags::{self, check_etag, environments, parse};
 use crate::replay::levels;
 use crate::state::{Before, Key, key};
+use crate::traffic::check_unheld;
 
 const HIDDEN_BY_RULE: &str =
     "it set the default, but a rule for everyone hides that; change or remove the rule";
@@ -327,6 +328,9 @@ impl State {
         }
 
         let (_, record) = self.pending_schedule(&c.name)?;
+        if !self.is_below_current_level() && ctx.now_ms >= time_ms(&record) {
+            check_unheld(&self.schedule_holds(&record), "name", &c.name)?;
+        }
         if self.rest_of_change(&record).is_empty() {
             return self.execute_schedule(ctx, c, effects);
         }
@@ -395,8 +399,8 @@ impl State {
             return wrong_state("name", &c.name, message);
         }
 
-        if let Some(until) = self.frozen_until(&id.0)
-            && !self.is_withdrawal(&record)
+        if self.is_below_current_level()
+            && let Some(until) = self.schedule_frozen_until(&record)
         {
             let message = format!("a freeze window ends at {until} ms of log time");
             return refuse(ErrorCode::Frozen, "name", &c.name, message);

@@ -14,7 +14,7 @@ use super::Context;
 use crate::State;
 use crate::effect::Effect;
 use crate::experiments::ramps;
-use crate::state::{Frozen, key};
+use crate::state::{Frozen, Key, key};
 
 /// How many frozen copies of an experiment's sums are kept, because a decision in flight may rest on an earlier
 /// one.
@@ -181,6 +181,13 @@ impl State {
             self.kafka_backlog_since_ms(&record.environment).is_some()
                 || self.lacks_relayed_events(record)
         };
-        paced || has_backlog() || flag.is_some_and(|flag| self.growth_held(&flag).is_some())
+        // A command that ends any other hold wakes the actor itself.
+        let waits_for_time = |flag: Key| {
+            self.frozen_until(&flag.0).is_some()
+                || self.flags.get(&flag).is_some_and(|held| {
+                    held.cool_down_until_ms.max(self.guard_hold_ms(&flag)) > now_ms
+                })
+        };
+        paced || has_backlog() || flag.is_some_and(waits_for_time)
     }
 }

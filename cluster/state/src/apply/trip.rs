@@ -284,8 +284,15 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         ctx.require_human("resuming a flag")?;
         let key = self.live_flag(&c.name)?;
-        self.resume(ctx, &key, "", effects)?;
-        self.overrule(ctx, &key, effects);
+        if self.has_only_left_pause(&key) {
+            self.end_left_pause(ctx, &key);
+            self.change_flag(ctx, &key, Change::Other(ChangeKind::Resume.as_str()), "");
+            effects.push(flag_changed(&key));
+        } else {
+            self.resume(ctx, &key, "", effects)?;
+            self.overrule(ctx, &key, effects);
+        }
+
         let (touched, version, etag) = self.flag_facts(&key);
         let done = done(&flag_name(&key), version, etag);
         Ok(Outcome {

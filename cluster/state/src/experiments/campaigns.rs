@@ -19,6 +19,7 @@ use crate::apply::{Context, invalid, not_permitted};
 use crate::replay::levels;
 use crate::state::{Key, key};
 use crate::store::{Change, Resource};
+use crate::traffic::Mover;
 
 /// Why a campaign pauses after it has shipped a variant on a flag with prerequisites.
 pub(crate) const CHAMPION_BEHIND_PREREQUISITES: &str = "the flag has prerequisites, so its champion cannot be its default; remove them and its last rule to go on";
@@ -306,7 +307,7 @@ impl State {
             .unwrap_or_else(|| cause.to_owned())
     }
 
-    /// A hold that ends at a known time, as the words before that time, and the time.
+    /// A wait that ends at a known time, as the words before that time, and the time.
     #[must_use]
     pub fn timed_campaign_hold(
         &self,
@@ -323,22 +324,22 @@ impl State {
         ))
     }
 
-    /// Why the campaign must not start or abandon a round now. It continues by itself afterwards.
+    /// Why the campaign must not start or abandon a round now: a hold, or something that the round itself lacks.
     #[must_use]
     pub fn campaign_hold(&self, environment: &str, campaign: &Campaign) -> Option<String> {
         let id = key(environment, &campaign.flag);
         let flag = self.flags.get(&id)?;
         let experiment = self.experiments.get(&flag.experiment);
+        let holds = self.holds_against(environment, &campaign.flag, Mover::Round);
+
         if let Some((lead, until_ms)) = self.timed_campaign_hold(environment, campaign) {
             Some(format!("{lead} {}", timestamp(until_ms)))
-        } else if self.guard_hold_ms(&id) != 0 {
-            Some("a guardrail holds the flag".to_owned())
+        } else if let Some(active) = holds.first() {
+            Some(active.hold.cause().to_owned())
         } else if experiment.is_some_and(|record| self.lacks_kafka_events(record)) {
             Some("its round waits for events from Kafka".to_owned())
         } else if experiment.is_some_and(|record| self.lacks_relayed_events(record)) {
             Some("its round waits for a relay that has stopped reporting".to_owned())
-        } else if self.awaits_protection(&id) {
-            Some("a proposal to reduce the flag's traffic needs an answer".to_owned())
         } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded
             && !self.is_lent(flag, campaign)
         {
@@ -349,12 +350,6 @@ impl State {
             .is_some_and(|budget| budget < 100)
         {
             Some("the environment allows less than 1% of traffic on new variants".to_owned())
-        } else if flag
-            .definition
-            .as_ref()
-            .is_some_and(|definition| definition.disabled)
-        {
-            Some("the flag is disabled".to_owned())
         } else if open_round(campaign).is_none() {
             experiment.map(|other| format!("experiment {} uses the flag", other.experiment))
         } else {

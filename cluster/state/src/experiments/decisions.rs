@@ -3,12 +3,11 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
-use featureops_proto::v1::decision::{Action, Status};
-use featureops_proto::v1::{Decision, GuardAction};
+use featureops_proto::v1::Decision;
+use featureops_proto::v1::decision::Status;
 use prost::Message;
 
 use crate::State;
-use crate::replay::levels;
 use crate::state::{Key, key};
 
 /// Records kept for a flag.
@@ -17,21 +16,6 @@ pub const MAX_PER_FLAG: usize = 1_000;
 pub const MAX_WITH_INPUTS: usize = 100;
 
 impl State {
-    /// Whether a proposal to roll the flag back, or to reduce its traffic, waits for a person.
-    /// Ending the flag's experiment would discard it unanswered.
-    pub(crate) fn awaits_protection(&self, flag: &Key) -> bool {
-        let protects = |decision: &Decision| {
-            let mut guard = decision.guard.iter();
-            decision.action() == Action::Trip
-                || guard.any(|guard| guard.action() > GuardAction::Hold)
-        };
-        self.feature_level() >= levels::LASTING_GUARDS
-            && self
-                .decisions
-                .of_flag(flag)
-                .any(|(_, decision)| decision.status() == Status::Proposed && protects(decision))
-    }
-
     /// A decision by number.
     #[must_use]
     pub fn decision(&self, environment: &str, number: u64) -> Option<Decision> {

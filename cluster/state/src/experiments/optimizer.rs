@@ -431,7 +431,7 @@ impl State {
     }
 
     /// A promotion gives a variant all traffic, so an environment's budget for new variants leaves it to a person.
-    /// So does a sign of harm: a rollback that waits for approval, or a flag or prerequisite that is off.
+    /// A hold does not: the promotion waits for its end.
     pub(crate) fn auto_promotes(&self, record: &ExperimentRecord) -> bool {
         let Some(definition) = &record.definition else {
             return false;
@@ -442,19 +442,11 @@ impl State {
             .get(&flag.0)
             .and_then(|oversight| oversight.definition.as_ref()?.new_arm_budget_basis_points);
         let established = definition.arms.iter().skip(1).all(|arm| arm.established);
-        let is_off = self.feature_level() >= levels::LASTING_GUARDS
-            && self
-                .flags
-                .get(&flag)
-                .and_then(|held| held.definition.as_ref())
-                .is_some_and(|held| held.disabled);
 
         definition.policy() != Policy::Ramp
             && self.effective_level(&flag, ActionClass::Promote) == AutonomyLevel::A5Autopilot
             && (established || budget.is_none_or(|budget| budget >= BUCKETS))
-            && !is_off
-            && !self.lacks_prerequisite(&flag, None)
-            && !self.awaits_protection(&flag)
+            && !(self.is_below_current_level() && self.has_sign_of_harm(&flag))
     }
 
     /// Whether the variant may be promoted now without approval.

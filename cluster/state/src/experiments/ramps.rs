@@ -4,14 +4,13 @@
 //! The current step is the highest that the treatment's weight reaches, so setting weights by hand needs no
 //! other change. Its hold time restarts with every change of the weights.
 
-use featureops_proto::ErrorCode;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{Decision, Experiment, RampStep};
 
 use crate::State;
-use crate::apply::{Context, invalid, refuse, wrong_state};
+use crate::apply::{Context, invalid, wrong_state};
 use crate::experiments::DEFAULT_NEW_ARM_CAP;
 use crate::experiments::allocation::{BUCKETS, runs_of, weights_of};
 use crate::state::key;
@@ -191,15 +190,9 @@ impl State {
             return Ok(false);
         }
 
-        // Turning the flag off outdates a step by the flag's version. A proposed rollback leaves that version alone.
-        if self.awaits_protection(&key(&record.environment, &definition.flag)) {
-            let message = "a proposed rollback waits for a person";
-            return refuse(
-                ErrorCode::StaleDecision,
-                "decision",
-                &decision.experiment,
-                message,
-            );
+        if self.is_below_current_level() {
+            let flag = key(&record.environment, &definition.flag);
+            self.check_no_protection_awaited(&flag, decision)?;
         }
 
         let weight = treatment_weight(record);

@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use featureops_proto::log::{ExperimentRecord, PhaseRecord};
-use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{
     ArmInput, AuditRecord, AutonomyLevel, AutonomyLevels, DecisionInputs, Experiment, MetricInput,
     Stratum, Verdict, VerifyAuditResponse,
@@ -14,7 +13,8 @@ use crate::State;
 use crate::access::oversight::ActionClass;
 use crate::experiments::allocation::weights_of;
 use crate::ledger::{Ledger, strata_digest};
-use crate::state::{Frozen, Key, key};
+use crate::state::{Frozen, key};
+use crate::traffic::{Mover, blocks, mover_of_split};
 
 /// What an owner is shown: moments frozen at a tick, and what binds it.
 #[derive(Debug, Clone, PartialEq)]
@@ -33,8 +33,8 @@ pub struct OwnerView {
     pub trip: AutonomyLevel,
     /// Log time until which growth is held off by a human command; 0: it is not.
     pub cool_down_until_ms: i64,
-    /// End of the freeze window that log time lies in; 0: none.
-    pub frozen_until_ms: i64,
+    /// Whether a hold lets the owner only lower exposure.
+    pub is_held: bool,
     /// Log time of the last decision.
     pub last_decision_ms: i64,
     /// Of the ownership.
@@ -117,50 +117,35 @@ impl State {
         let flag = key(&record.environment, &definition.flag);
         let held = self.flags.get(&flag)?;
         let owner = record.owner.clone().unwrap_or_default();
+
+        let movers = [mover_of_split(definition), Mover::Ship];
+        let is_held = self.has_hold(&flag, |hold| {
+            movers.iter().any(|mover| blocks(hold, *mover))
+        });
+        // Until the raise, the state machine refuses a decrease in a freeze or a guardrail's pause too.
+        let cool_down_until_ms = if self.is_below_current_level() {
+            self.growth_held(&flag).map_or(0, |(_, until_ms)| until_ms)
+        } else {
+            self.holding(held.cool_down_until_ms)
+        };
+
         Some(OwnerView {
             environment: record.environment.clone(),
             flag: definition.flag.clone(),
             inputs: self.inputs(record, frozen),
             seed: definition.seed,
-            reallocate: if self.is_climb_held(&flag, definition)
-                || self.lacks_kafka_events(record)
-                || self.lacks_relayed_events(record)
-            {
+            reallocate: if self.lacks_kafka_events(record) || self.lacks_relayed_events(record) {
                 AutonomyLevel::A0Off
             } else {
-                self.deciding_level(&flag, ActionClass::Reallocate)
+                self.effective_level(&flag, ActionClass::Reallocate)
             },
             trip: self.effective_level(&flag, ActionClass::Trip),
-            cool_down_until_ms: self
-                .holding(held.cool_down_until_ms.max(self.guard_hold_ms(&flag))),
-            frozen_until_ms: self.frozen_until(&record.environment).unwrap_or(0),
+            cool_down_until_ms,
+            is_held,
             last_decision_ms: record.last_decision_ms,
             epoch: owner.epoch,
             last_sequence: owner.last_sequence,
         })
-    }
-
-    /// The level at which an experiment's owner decides now. While a rollback waits for a person, so does more traffic.
-    pub(crate) fn deciding_level(&self, flag: &Key, class: ActionClass) -> AutonomyLevel {
-        let level = self.effective_level(flag, class);
-        if class == ActionClass::Reallocate && self.awaits_protection(flag) {
-            level.min(AutonomyLevel::A3Guarded)
-        } else {
-            level
-        }
-    }
-
-    /// Whether a ramp must stay at its step. It climbs by the clock, which also runs while its flag or a prerequisite
-    /// is off, or a rollback waits for approval.
-    fn is_climb_held(&self, flag: &Key, definition: &Experiment) -> bool {
-        let is_off = self
-            .flags
-            .get(flag)
-            .and_then(|record| record.definition.as_ref())
-            .is_some_and(|served| served.disabled);
-
-        definition.policy() == Policy::Ramp
-            && (is_off || self.lacks_prerequisite(flag, None) || self.awaits_protection(flag))
     }
 
     fn holding(&self, until_ms: i64) -> i64 {

@@ -11,7 +11,9 @@ use prost::Message as _;
 
 use crate::State;
 use crate::flags::above;
+use crate::flags::stages::{drops_prerequisite, ends_a_change};
 use crate::state::{Key, key};
+use crate::traffic::{ActiveHold, HoldEnd, Mover};
 
 /// Maximum pending schedules over all environments.
 pub const MAX_PENDING: usize = 10_000;
@@ -244,27 +246,97 @@ impl State {
             .collect()
     }
 
-    /// Schedules that may run now, in the order of their times: those whose time has come, outside a freeze window. One that
-    /// may widen a rollout also waits for the flag's guardrails, for the answer to a proposed rollback, and for the stage
-    /// before it.
+    /// Schedules that may run now, in the order of their times: their time has come, and no hold stops them.
+    /// One that may widen a rollout also waits for the stage before it.
     #[must_use]
     pub fn due_schedules(&self, limit: usize) -> Vec<Schedule> {
-        let due = self.schedules.due(self.clock.now_ms());
         let mut flags = BTreeSet::new();
-        due.filter(|record| {
-            self.frozen_until(&record.environment).is_none() || self.is_withdrawal(record)
-        })
-        .filter(|record| {
-            let flag = flag_of(record);
-            let is_first = flags.insert(flag.clone());
-            let is_next = is_first && !self.awaits_protection(&flag);
-            self.may_run(record, is_next)
-                && !self.guardrail_holds(record)
-                && !self.yields_to_end(record)
-        })
-        .take(limit)
-        .map(message)
-        .collect()
+        self.schedules
+            .due(self.clock.now_ms())
+            .filter(|record| {
+                let is_first = flags.insert(flag_of(record));
+                self.schedule_holds(record).is_empty()
+                    && (is_first || !self.keeps_pace(record))
+                    && self.is_spaced(record)
+                    && !self.yields_to_end(record)
+            })
+            .take(limit)
+            .map(message)
+            .collect()
+    }
+
+    /// The holds that keep a pending schedule from running, if its time has come. None stops a decrease.
+    /// The schedules that a change has at one time run in one entry, so each waits for the others' holds too.
+    pub(crate) fn schedule_holds(&self, record: &ScheduleRecord) -> Vec<ActiveHold> {
+        let rest = self.rest_of_change(record);
+        let together: Vec<&ScheduleRecord> = rest
+            .iter()
+            .map(Arc::as_ref)
+            .filter(|other| time_ms(other) == time_ms(record))
+            .chain([record])
+            .collect();
+
+        let mut holds: Vec<ActiveHold> = together
+            .iter()
+            .flat_map(|part| self.holds_of_part(part, &together))
+            .collect();
+        // Until the raise, the state machine refuses a decrease in a freeze too.
+        if self.is_below_current_level()
+            && together
+                .iter()
+                .any(|part| self.schedule_frozen_until(part).is_some())
+        {
+            holds.extend(self.environment_holds(&record.environment));
+        }
+
+        holds.sort_by_key(|active| active.hold);
+        holds.dedup_by_key(|active| active.hold);
+        holds
+    }
+
+    fn holds_of_part(
+        &self,
+        part: &ScheduleRecord,
+        together: &[&ScheduleRecord],
+    ) -> Vec<ActiveHold> {
+        let flag = flag_of(part);
+        let mover = if ends_a_change(part) {
+            Mover::End
+        } else {
+            Mover::Schedule
+        };
+
+        let mut holds = self.holds_against(&flag.0, &flag.1, mover);
+        holds.retain(|active| match &active.end {
+            HoldEnd::PrerequisiteMet(required) => !self.may_lift(part, together, required),
+            _ => true,
+        });
+        if holds.is_empty() {
+            return holds;
+        }
+
+        // An overtaken schedule does not wait, because it will fail.
+        let is_overtaken = self
+            .overtaking_schedule(&part.environment, &part.schedule)
+            .is_some();
+        if is_overtaken || self.is_withdrawal(part) || !self.schedule_raises_exposure(part) {
+            holds.clear();
+        }
+        holds
+    }
+
+    /// Whether a change may be what lets users past an unmet prerequisite, for which it would then wait for ever.
+    fn may_lift(
+        &self,
+        part: &ScheduleRecord,
+        together: &[&ScheduleRecord],
+        required: &str,
+    ) -> bool {
+        let reaches_required = |other: &&ScheduleRecord| {
+            let (environment, flag) = flag_of(other);
+            flag == required || self.resting_on(&environment, &flag).contains(required)
+        };
+        drops_prerequisite(part, required) || together.iter().any(reaches_required)
     }
 
     /// Whether any schedule is due.

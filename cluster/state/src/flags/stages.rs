@@ -53,6 +53,14 @@ fn serves(record: &ScheduleRecord) -> bool {
     change_of(record).is_none_or(|change| SERVING_FIELDS.iter().any(|field| writes(change, field)))
 }
 
+/// Whether a schedule gives its flag prerequisites that do not name this flag.
+pub(crate) fn drops_prerequisite(record: &ScheduleRecord, required: &str) -> bool {
+    change_of(record).is_some_and(|change| {
+        let mut written = change.flag.iter().flat_map(|flag| &flag.prerequisites);
+        writes(change, "prerequisites") && written.all(|kept| kept.flag != required)
+    })
+}
+
 /// Whether a schedule takes back the start of its change request.
 pub(crate) fn ends_a_change(record: &ScheduleRecord) -> bool {
     is_end(&Name::format(
@@ -307,27 +315,27 @@ impl State {
         done.filter(move |old| old.state() == Phase::Done && flag_of(old) == flag && serves(old))
     }
 
-    /// Whether a schedule whose time has come may run. `is_next`: no earlier one of its flag waits.
-    pub(crate) fn may_run(&self, record: &ScheduleRecord, is_next: bool) -> bool {
+    /// Whether a schedule is a stage that waits for the one before it. An overtaken one does not, because it will fail.
+    pub(crate) fn keeps_pace(&self, record: &ScheduleRecord) -> bool {
         let is_overtaken = || {
             self.ran_meanwhile(record)
                 .any(|old| time_ms(old) > time_ms(record))
         };
-        let lateness_ms = || {
-            self.ran_meanwhile(record)
-                .next()
-                .filter(|old| !only_takes_away(old))
-                .map_or(0, |old| old.finish_ms - time_ms(old))
-        };
-        let is_spaced = || {
-            ends_a_change(record)
-                || lateness_ms() <= ON_TIME_MS
-                || self.log_time_ms() >= time_ms(record).saturating_add(lateness_ms())
-        };
-        !self.is_stage(record)
-            || self.is_withdrawal(record)
-            || is_overtaken()
-            || (is_next && self.guard_hold_ms(&flag_of(record)) == 0 && is_spaced())
+        self.is_stage(record) && !self.is_withdrawal(record) && !is_overtaken()
+    }
+
+    /// Whether a schedule whose time has come is as far from a late stage before it as was planned.
+    pub(crate) fn is_spaced(&self, record: &ScheduleRecord) -> bool {
+        let lateness_ms = self
+            .ran_meanwhile(record)
+            .next()
+            .filter(|old| !only_takes_away(old))
+            .map_or(0, |old| old.finish_ms - time_ms(old));
+
+        ends_a_change(record)
+            || lateness_ms <= ON_TIME_MS
+            || self.log_time_ms() >= time_ms(record).saturating_add(lateness_ms)
+            || !self.keeps_pace(record)
     }
 
     /// The ends of a pending start's change whose time has come.
@@ -341,7 +349,7 @@ impl State {
         ends
     }
 
-    /// Whether a start that has missed its time lets its end run first, as in a freeze. The end then overtakes the start, and
+    /// Whether a start that has missed its time lets its end run first, as in a hold. The end then overtakes the start, and
     /// also the steps that were scheduled between the two, which would otherwise never end.
     pub(crate) fn yields_to_end(&self, start: &ScheduleRecord) -> bool {
         let ends = self.passed_ends(start);

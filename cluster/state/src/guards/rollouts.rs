@@ -16,7 +16,8 @@ use crate::apply::invalid;
 use crate::experiments::allocation::BUCKETS;
 use crate::guards::shares;
 use crate::replay::levels;
-use crate::state::key;
+use crate::state::Key;
+use crate::traffic::{Hold, Mover};
 
 /// The feature level of rollouts, the gate, and guardrails by route or on a query.
 pub(crate) const LEVEL: u32 = levels::ROLLOUTS;
@@ -342,8 +343,12 @@ impl State {
         let seconds = reached
             .or(rollout.stages.first())
             .map_or(0, |stage| stage.seconds);
-        let is_stopped =
-            rollout.state() == Phase::Paused || self.frozen_until(environment).is_some();
+        let is_paused = rollout.state() == Phase::Paused;
+        let is_stopped = is_paused || !self.environment_holds(environment).is_empty();
+        // The guard reads a step back from the course, and may itself return to the higher share.
+        let holds = self.holds_against(environment, flag, Mover::Stage);
+        let is_held = holds.iter().any(|active| active.hold != Hold::StepBack);
+
         let deadline = Some(rollout.deadline_seconds)
             .filter(|deadline_seconds| *deadline_seconds > 0)
             .unwrap_or(DEFAULT_DEADLINE_SECONDS);
@@ -355,9 +360,7 @@ impl State {
             basis_points: rollout.basis_points,
             next_basis_points: next_stage(rollout).map_or(0, |stage| stage.basis_points),
             due_ms: rollout.stage_time.as_ref().map_or(0, unix_ms) + i64::from(seconds) * 1_000,
-            waits: is_stopped
-                || self.guard_hold_ms(&key(environment, flag)) != 0
-                || self.lacks_prerequisite(&key(environment, flag), None),
+            waits: is_paused || is_held,
             course: course.cloned(),
             next_needs_approval: next_stage(rollout).is_some_and(|stage| stage.needs_approval),
             long_watch_ms: course
@@ -379,6 +382,14 @@ impl State {
                 _ => 0,
             },
         })
+    }
+
+    /// Whether the state machine keeps the flag's rollout from a higher share.
+    pub(crate) fn stage_waits(&self, flag: &Key, stage: &GuardStage) -> bool {
+        if self.is_below_current_level() {
+            return self.listed_stage_waits(flag);
+        }
+        stage.waits
     }
 
     /// When the freeze that the environment is in ends.

@@ -4,4 +4,5 @@
 //! Nothing here may change its behavior, or call a function whose behavior changes. `tests/logs` holds logs that check it.
 
 pub(crate) mod commands;
+mod holds;
 pub mod levels;

@@ -25,7 +25,7 @@ pub enum Hold {
     Pause,
     /// The guardrails have no data, or none has watched during an outage.
     Blindness,
-    /// A guardrail's hold has outlasted the guardrail, because something other than a person ended its rollout.
+    /// A guardrail's hold has outlasted the guardrail, because something other than a person ended its rollout or experiment.
     LeftPause,
     /// A proposed rollback, reduction or pause waits for a person.
     Proposal,
@@ -54,6 +54,25 @@ impl Hold {
         Self::Off,
         Self::Prerequisite,
     ];
+
+    /// The hold as a clause, for a refusal.
+    #[must_use]
+    pub const fn cause(self) -> &'static str {
+        match self {
+            Self::Archived => "the flag is archived",
+            Self::KillSwitch => "the flag is tripped",
+            Self::Rollback => "the flag's rollout is rolled back",
+            Self::Reduction | Self::StepBack | Self::Pause | Self::Blindness => {
+                "a guardrail holds the flag"
+            }
+            Self::LeftPause => "a guardrail's pause waits for a person",
+            Self::Proposal => "a proposal to reduce the flag's traffic needs an answer",
+            Self::Restore => "the environment is held after a restore",
+            Self::Freeze => "the environment is in a freeze window",
+            Self::Off => "the flag is disabled",
+            Self::Prerequisite => "a prerequisite keeps every user from the flag",
+        }
+    }
 
     /// Whether a guardrail has imposed it, and not merely proposed it.
     #[must_use]
@@ -124,7 +143,7 @@ impl ActiveHold {
 }
 
 /// Whether a decision rolls a flag back, reduces its traffic or pauses its increases.
-pub(crate) fn protects(decision: &Decision) -> bool {
+fn protects(decision: &Decision) -> bool {
     let mut guard = decision.guard.iter();
     decision.action() == Action::Trip || guard.any(|guard| guard.action() >= GuardAction::Hold)
 }

@@ -9,8 +9,11 @@
 //! A proposer asks before it proposes, and the state machine asks again when it applies the entry.
 //! Reports ask the same functions, so what they call waiting does wait.
 
+mod ends;
+mod fence;
 mod holds;
 mod table;
 
+pub(crate) use fence::{check_unheld, mover_of_split};
 pub use holds::{ActiveHold, Hold, HoldEnd};
 pub use table::{Answer, Mover, answer, blocks};
