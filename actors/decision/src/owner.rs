@@ -9,8 +9,9 @@
 //! The rules, in the order in which they apply:
 //! 1. One change in flight. An unanswered one is unknown: it is repeated under its own sequence, never made anew.
 //! 2. After an accepted change nothing is decided before a view shows it; after a refusal, before a newer view.
-//! 3. Harm first: a trip ignores a pause, cool-down, freeze windows, blocks and the pace.
-//! 4. Growth needs a running experiment, no cool-down, no freeze window, no block, and one second of log time since the last decision.
+//! 3. Harm first: a trip ignores a pause, cool-down, holds, blocks and the pace.
+//! 4. Growth needs a running experiment, no cool-down, no block, and one second of log time since the last decision.
+//!    During a hold, only a split that lowers exposure is submitted.
 //! 5. The level says what becomes of it: A1 recorded as shadow, A2 proposed, A3 proposed unless it only takes traffic from new
 //!    arms, A4 and A5 applied; a promotion is applied only at A5 after its confirmation; otherwise it is proposed, as is
 //!    a ramp's step that takes an approval.
@@ -23,6 +24,7 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::decision::only_lowers;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::decision::{Action as Kind, Status};
 use featureops_proto::v1::{self, AutonomyLevel};
@@ -89,8 +91,10 @@ pub struct FrozenView {
     pub protection: AutonomyLevel,
     /// Until when, in log time, a person's recent command pauses traffic increases. It is 0 if none does.
     pub cool_down_until_ms: i64,
-    /// Until when, in log time, a freeze pauses traffic increases. It is 0 if none does.
-    pub frozen_until_ms: i64,
+    /// Whether a hold, such as a freeze, lets the owner only lower exposure.
+    pub is_held: bool,
+    /// The flag's safe variant, which alone may gain traffic during a hold.
+    pub safe_variant: String,
     /// Log time of the flag's last autonomous decision; 0 for none.
     pub last_decision_ms: i64,
     /// The experiment's latest decisions, in any order. They include the last decision of each kind.
@@ -337,7 +341,12 @@ impl Owner {
         if is_paused {
             return Err(Wait::Quiet);
         }
-        self.grow(view)
+
+        let decision = self.grow(view)?;
+        if !passes_holds(view, &decision) {
+            return Err(Wait::Because("a hold stops traffic increases".to_owned()));
+        }
+        Ok(decision)
     }
 
     /// The decision to withdraw only the harmful variant of an experiment with several, instead of rolling back the
@@ -347,11 +356,7 @@ impl Owner {
         let now = view.inputs.log_time_ms;
         let searches =
             configuration(&view.inputs).is_some_and(|(settings, _)| settings.is_search());
-        let held = view
-            .cool_down_until_ms
-            .max(view.frozen_until_ms)
-            .max(self.pause_until_ms)
-            > now;
+        let rests = view.cool_down_until_ms.max(self.pause_until_ms) > now;
 
         let may_remove = view.protection >= AutonomyLevel::A3Guarded;
         let removal = match removal::decide(&view.inputs) {
@@ -360,7 +365,7 @@ impl Owner {
         };
 
         if !(searches || removal.is_some())
-            || held
+            || rests
             || is_closed(view)
             || view.growth < AutonomyLevel::A4Bounded
         {
@@ -377,6 +382,7 @@ impl Owner {
 
         let status = Status::Applied as i32;
         let autonomy = view.growth as i32;
+        let decision = decision.filter(|decision| passes_holds(view, decision));
         Ok(decision.map(|decision| v1::Decision {
             status,
             autonomy,
@@ -404,7 +410,7 @@ impl Owner {
             return bandit::decide(&view.inputs, assessment)?.ok_or(Wait::Quiet);
         };
 
-        // A model that was only proposed leaves the state as it was, and would be fitted again at every tick.
+        // A model that was only proposed, or is held, leaves the state as it was, and would be fitted again at every tick.
         let just_proposed = view.growth < AutonomyLevel::A4Bounded
             && view
                 .inputs
@@ -412,7 +418,7 @@ impl Owner {
                 .saturating_sub(view.last_decision_ms)
                 < self.config.repropose_after_ms;
 
-        if just_proposed && evidence.policy().needs_fit(&evidence) {
+        if (just_proposed || view.is_held) && evidence.policy().needs_fit(&evidence) {
             return Err(Wait::Quiet);
         }
         let fitted = match self.trainer.as_ref() {
@@ -457,9 +463,6 @@ impl Owner {
         let status = status_of(view.growth, AutonomyLevel::A4Bounded).ok_or(Wait::Quiet)?;
         if view.cool_down_until_ms > now {
             return Err(Wait::Because("cool-down after a manual change".to_owned()));
-        }
-        if view.frozen_until_ms > now {
-            return Err(Wait::Because("freeze window".to_owned()));
         }
         let too_soon = view.last_decision_ms > 0
             && now.saturating_sub(view.last_decision_ms) < self.config.pace_ms;
@@ -719,6 +722,11 @@ fn status_with_approval(status: Status, needs_approval: bool) -> Status {
     } else {
         status
     }
+}
+
+/// Whether no hold stops the decision.
+fn passes_holds(view: &FrozenView, decision: &v1::Decision) -> bool {
+    !view.is_held || only_lowers(&view.inputs, decision, &view.safe_variant)
 }
 
 /// Whether a decision only takes traffic from new variants.

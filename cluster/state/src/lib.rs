@@ -38,7 +38,6 @@ pub mod standing;
 mod state;
 pub mod store;
 pub mod traffic;
-mod webhooks;
 
 pub use access::accounts;
 pub use access::audit::hash_of as audit_hash;

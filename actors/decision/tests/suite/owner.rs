@@ -248,7 +248,7 @@ fn growth_is_held_by_cool_down_freeze_pace_blocks_and_state() {
     type Hold = fn(&mut FrozenView, i64);
     let held: [(&str, Hold); 9] = [
         ("cool-down", |view, now| view.cool_down_until_ms = now + 1),
-        ("freeze", |view, now| view.frozen_until_ms = now + 1),
+        ("hold", |view, _| view.is_held = true),
         ("pace", |view, now| view.last_decision_ms = now - 999),
         ("marked", |view, _| view.inputs.marked_units = 41),
         ("unequal marks", |view, _| {

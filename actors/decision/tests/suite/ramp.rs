@@ -257,7 +257,7 @@ fn holds_on_growth_also_pause_a_ramp() {
     type Hold = fn(&mut FrozenView, i64);
     let held: [(&str, Hold); 6] = [
         ("cool-down", |view, now| view.cool_down_until_ms = now + 1),
-        ("freeze", |view, now| view.frozen_until_ms = now + 1),
+        ("hold", |view, _| view.is_held = true),
         ("pace", |view, now| view.last_decision_ms = now - 999),
         ("marked", |view, _| view.inputs.marked_units = 100),
         ("off", |view, _| view.growth = Level::A0Off),

@@ -1,4 +1,4 @@
-//! What the state knows about incoming events: their definitions, their deduplication, and where they are stored.
+//! What the state knows about events: the definitions and deduplication of incoming ones, and where events are stored and sent.
 
 pub(crate) mod batch_ids;
 pub(crate) mod catalog;
@@ -12,3 +12,4 @@ pub(crate) mod metrics;
 pub(crate) mod producers;
 pub(crate) mod sign_ins;
 pub mod telemetry;
+mod webhooks;

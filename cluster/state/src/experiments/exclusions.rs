@@ -6,11 +6,14 @@
 //! An exclusion ends in three ways, each of which names the variant: a person gives it traffic, ships it, or reverts the
 //! decision that removed it.
 
+use featureops_proto::internal::decision::newly_removed_arms;
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::exclusion::Cause;
-use featureops_proto::v1::{Arm, ContextModel, ContextRule, Decision, Exclusion, GuardAction, Run};
+use featureops_proto::v1::{
+    Arm, ContextModel, ContextRule, Decision, DecisionInputs, Exclusion, GuardAction, Run,
+};
 use featureops_proto::{Collection, id_of};
 
 use crate::State;
@@ -71,19 +74,8 @@ pub(crate) fn removed_by(record: &ExperimentRecord, decision: &Decision) -> Vec<
         return Vec::from_iter(arm.map(|arm| arm as u32));
     }
 
-    let optimizer = decision
-        .inputs
-        .as_ref()
-        .and_then(|inputs| inputs.optimizer.as_ref());
-    let before = optimizer.and_then(|optimizer| optimizer.policy_state.as_ref());
-    let after = decision
-        .policy_state
-        .iter()
-        .flat_map(|state| &state.removed_arms);
-    after
-        .copied()
-        .filter(|arm| before.is_none_or(|before| !before.removed_arms.contains(arm)))
-        .collect()
+    let none = DecisionInputs::default();
+    newly_removed_arms(decision.inputs.as_ref().unwrap_or(&none), decision)
 }
 
 /// Refuses weights that give an excluded variant traffic.

@@ -322,7 +322,8 @@ pub fn frozen_view<'d>(
         growth: view.reallocate,
         protection: view.trip,
         cool_down_until_ms: view.cool_down_until_ms,
-        frozen_until_ms: view.frozen_until_ms,
+        is_held: view.is_held,
+        safe_variant: flag.safe_variant().to_owned(),
         last_decision_ms: view.last_decision_ms,
         recent: decisions
             .enumerate()

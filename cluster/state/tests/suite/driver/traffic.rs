@@ -38,6 +38,7 @@ impl Driver {
             inputs: std::mem::take(&mut view.inputs),
             growth: view.reallocate,
             protection: view.trip,
+            is_held: view.is_held,
             epoch: view.epoch,
             last_sequence: view.last_sequence,
             ..Default::default()
