@@ -15,6 +15,8 @@
 //! constant, so a unit that has the variant keeps it. The arithmetic is flagd's `fractional`, which limits
 //! the sum to 2^31 − 1.
 //!
+//! A hold stops the ramp's clock, and moves both times by its length. Neither changes the sum, so nobody's variant changes.
+//!
 //! A ramp from 0 to 100% may therefore last 68 years, one between whole percents 248 days, and one between arbitrary basis
 //! points 2.5 days.
 
@@ -36,6 +38,8 @@ const MAX_SECOND: i64 = 253_402_300_800;
 pub(crate) struct Shares {
     start: i64,
     end: i64,
+    /// The last second at which the share grows: the end, unless a hold stops the ramp earlier.
+    stop: i64,
     /// Of the growing variant, at the start.
     at_start: i64,
     /// How much it grows each second.
@@ -98,9 +102,15 @@ impl Shares {
             );
         }
 
+        let delay = ramp.delay_seconds().min(MAX_SECOND);
+        let start = start + delay;
+        let end = end + delay;
         Ok(Self {
             start,
             end,
+            stop: ramp
+                .stop_second()
+                .map_or(end, |stop| stop.clamp(start, end)),
             at_start: from * span / divisor,
             a_second: (to - from) / divisor,
             sum,
@@ -111,8 +121,8 @@ impl Shares {
         self.start
     }
 
-    pub(crate) const fn end(&self) -> i64 {
-        self.end
+    pub(crate) const fn stop(&self) -> i64 {
+        self.stop
     }
 
     pub(crate) const fn at_start(&self) -> i64 {
@@ -131,8 +141,8 @@ impl Shares {
     const fn weight(&self, second: i64) -> i64 {
         let at = if second < self.start {
             self.start
-        } else if second > self.end {
-            self.end
+        } else if second > self.stop {
+            self.stop
         } else {
             second
         };
@@ -216,11 +226,16 @@ impl Ramp {
 
     pub(crate) fn describe(&self, second: i64) -> String {
         let Shares {
-            start, end, sum, ..
+            start,
+            end,
+            stop,
+            sum,
+            ..
         } = self.shares;
         let weight = self.shares.weight(second);
         let phase = match second {
             _ if second < start => "not started",
+            _ if second >= stop && stop < end => "held",
             _ if second >= end => "over",
             _ => "in progress",
         };

@@ -490,8 +490,9 @@ fn rule_share(rule: &Rule, default: &str, now_ms: i64) -> f64 {
         Some(Serve::Ramp(ramp)) => {
             let [start_ms, end_ms] =
                 [ramp.start_time, ramp.end_time].map(|time| time.as_ref().map_or(0, unix_ms));
+            let clock_ms = ramp.clock_second(now_ms).saturating_mul(1_000);
             let progress =
-                ((now_ms - start_ms) as f64 / (end_ms - start_ms).max(1) as f64).clamp(0.0, 1.0);
+                ((clock_ms - start_ms) as f64 / (end_ms - start_ms).max(1) as f64).clamp(0.0, 1.0);
             let [first, last] = [
                 ramp.start_basis_points,
                 ramp.end_basis_points.unwrap_or(10_000),

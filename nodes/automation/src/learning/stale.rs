@@ -107,7 +107,7 @@ impl<'a> Evidence<'a> {
             .max();
 
         let ramp_end_ms = super::draft::ramps(flag)
-            .map(|ramp| millis(ramp.end_time).min(until_ms))
+            .map(|ramp| millis(ramp.delayed_end()).min(until_ms))
             .max();
         let days = usage
             .days
@@ -686,8 +686,7 @@ fn fixed_variant<'f>(flag: &'f Flag, shared: &Environment, now_ms: i64) -> Optio
                 );
             }
             Serve::Ramp(ramp)
-                if millis(ramp.end_time) <= now_ms
-                    && matches!(ramp.end_basis_points, None | Some(10_000)) =>
+                if ramp.is_over(now_ms) && matches!(ramp.end_basis_points, None | Some(10_000)) =>
             {
                 served.push(&ramp.variant);
             }

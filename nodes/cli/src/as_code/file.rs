@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::internal::flag::definition;
+use featureops_proto::internal::flag::{clear_clocks, definition};
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::metric::Direction;
 use featureops_proto::v1::rule::Serve;
@@ -113,7 +113,12 @@ fn write_rule(at: usize, rule: &Rule, whole: Json) -> Json {
 }
 
 fn write_flag(flag: &Flag) -> Result<Json, Failure> {
-    let mut entry = fields(&definition(flag))?;
+    // A file has a ramp's own dates, so applying it neither stops nor hurries the ramp.
+    let mut flag = definition(flag);
+    clear_clocks(&mut flag.rules);
+    let flag = &flag;
+
+    let mut entry = fields(flag)?;
     if flag.r#type() == inferred_type(flag) {
         entry.remove("type");
     } else {

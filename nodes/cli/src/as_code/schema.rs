@@ -17,6 +17,7 @@ fn by_key(name: &str) -> Json {
 
 pub fn schema() -> Json {
     let mut schemas = transport::schemas(&["Environment", "Segment", "Metric", "Flag", "Guard"]);
+    schemas.retain(|message, _| message != "RampClock");
 
     let snake_case = |name: &str| {
         name.chars()
@@ -32,6 +33,7 @@ pub fn schema() -> Json {
 
     let is_written = |message: &str, field: &str| match message {
         "Flag" => field == "imported" || FIELDS.iter().any(|(name, _)| *name == snake_case(field)),
+        "Ramp" => field != "clock",
         "Segment" => ["description", "owner", "tags", "clauses"].contains(&field),
         "Environment" | "Metric" | "Guard" => ![
             "name",

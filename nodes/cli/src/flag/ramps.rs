@@ -18,10 +18,10 @@ pub fn over(flags: &[v1::Flag], now_ms: i64) -> Vec<Finding> {
         let Some(rule::Serve::Ramp(ramp)) = &rule.serve else {
             return None;
         };
-        let end = ramp
-            .end_time
-            .as_ref()
-            .filter(|end| end.seconds.saturating_mul(1_000) <= now_ms)?;
+        if !ramp.is_over(now_ms) {
+            return None;
+        }
+        let end = ramp.delayed_end()?;
 
         let share = ramp.end_basis_points.unwrap_or(10_000);
         let variant = &ramp.variant;
@@ -34,7 +34,7 @@ pub fn over(flags: &[v1::Flag], now_ms: i64) -> Vec<Finding> {
             )
         };
 
-        let message = format!("ended at {}: {hint}", moment_text(Some(end)));
+        let message = format!("ended at {}: {hint}", moment_text(Some(&end)));
         let flag = key_of(&flag.name).to_owned();
         Some(Finding {
             flag,

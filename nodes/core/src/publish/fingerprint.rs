@@ -60,7 +60,7 @@ pub fn face(flag: Flag, shared: Shared) -> u64 {
     }
     let uses_safe = fields::uses_safe(&flag);
     let refers = flag.targeting.contains("$ref");
-    let shown = Flag {
+    let mut shown = Flag {
         name: flag.name.clone(),
         imported: flag.imported,
         allocation: flag.allocation.clone(),
@@ -70,6 +70,10 @@ pub fn face(flag: Flag, shared: Shared) -> u64 {
         trip: flag.trip.as_ref().map(|_| Trip::default()),
         ..fields::serving(&flag)
     };
+    for (rule, served) in shown.rules.iter_mut().zip(flag.rules) {
+        // With the clock of its ramp.
+        rule.serve = served.serve;
+    }
 
     let mut bytes = shown.encode_to_vec();
     bytes.extend_from_slice(&shared.all.to_le_bytes());

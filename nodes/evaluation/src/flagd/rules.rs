@@ -393,8 +393,8 @@ fn fractional<'a>(stretches: impl Iterator<Item = (&'a str, u32)>) -> Json {
 pub(super) fn ramp_stretches(shares: &Shares, on: Json, off: Json) -> [Json; 2] {
     let second = json!({ "var": "$flagd.timestamp" });
     let start = shares.start();
-    let end = shares.end();
-    let passed = json!({ "-": [{ "min": [{ "max": [second, start] }, end] }, start] });
+    let stop = shares.stop();
+    let passed = json!({ "-": [{ "min": [{ "max": [second, start] }, stop] }, start] });
     let grown = match shares.a_second() {
         1 => passed,
         factor => json!({ "*": [passed, factor] }),

@@ -6,7 +6,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use featureops_proto::PERSONALIZED_ARM;
-use featureops_proto::internal::flag::off_variant;
+use featureops_proto::internal::flag::{off_variant, ramp_of};
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
@@ -22,7 +22,7 @@ use crate::BUCKETS;
 #[derive(Debug, Clone, PartialEq)]
 #[non_exhaustive]
 pub enum Qualifier {
-    /// The shares count this ramp as far as it has come.
+    /// The shares count this ramp as far as it has come. It has a stop only if it stands still.
     Ramp(Ramp),
     /// The shares count this ramp, which an edit adds, as it ends. Until then it serves less.
     PlannedRamp(Ramp),
@@ -130,13 +130,6 @@ fn split(parts: impl IntoIterator<Item = (String, u32)>) -> Serve {
     })
 }
 
-const fn ramp_of(rule: &Rule) -> Option<&Ramp> {
-    match &rule.serve {
-        Some(Serve::Ramp(ramp)) => Some(ramp),
-        _ => None,
-    }
-}
-
 const fn uses_rules(flag: &Flag) -> bool {
     !(flag.archived || flag.disabled || flag.trip.is_some())
 }
@@ -153,7 +146,7 @@ pub fn ramp_basis_points(ramp: &Ramp, now_ms: i64) -> u32 {
 impl<'f> Serving<'f> {
     #[must_use]
     pub fn of(flag: &'f Flag, now_ms: i64) -> Self {
-        Self::with_planned(flag, now_ms, |_| false)
+        Self::with_ramps(flag, now_ms, Some)
     }
 
     /// Before and after an edit. A ramp that the edit adds or changes counts as it ends, because that is what the edit grants.
@@ -162,19 +155,25 @@ impl<'f> Serving<'f> {
         let course = |ramp: &Ramp| Ramp {
             otherwise: String::new(),
             end_basis_points: ramp.end_basis_points.or(Some(BUCKETS)),
+            clock: None,
             ..ramp.clone()
         };
-        let is_new = |ramp: &Ramp| {
+        let as_before = |ramp: &'f Ramp| {
             let mut known = before.rules.iter().filter_map(ramp_of);
-            known.all(|old| course(old) != course(ramp))
+            known.find(|old| course(old) == course(ramp))
         };
         [
             Self::of(before, now_ms),
-            Self::with_planned(after, now_ms, is_new),
+            Self::with_ramps(after, now_ms, as_before),
         ]
     }
 
-    fn with_planned(flag: &'f Flag, now_ms: i64, is_planned: impl Fn(&Ramp) -> bool) -> Self {
+    /// `stored` finds a ramp as it is stored, with its clock. `None` means that it is only planned.
+    fn with_ramps(
+        flag: &'f Flag,
+        now_ms: i64,
+        stored: impl Fn(&'f Ramp) -> Option<&'f Ramp>,
+    ) -> Self {
         let mut serving = Self {
             flag,
             fixed: Cow::Borrowed(flag),
@@ -196,7 +195,14 @@ impl<'f> Serving<'f> {
         let reached = last_rule.map_or(usize::MAX, |index| index + 1);
         for (index, rule) in flag.rules.iter().enumerate().take(reached) {
             let fixed = match &rule.serve {
-                Some(Serve::Ramp(ramp)) => serving.fix_ramp(ramp, now_ms, is_planned(ramp)),
+                Some(Serve::Ramp(ramp)) => {
+                    let known = stored(ramp);
+                    let timed = Ramp {
+                        clock: known.unwrap_or(ramp).clock,
+                        ..ramp.clone()
+                    };
+                    serving.fix_ramp(&timed, now_ms, known.is_none())
+                }
                 Some(Serve::Variant(variant)) => serving.fix_shipped_rule(rule, variant, &held),
                 _ => None,
             };
@@ -230,10 +236,7 @@ impl<'f> Serving<'f> {
 
     /// `None` if the ramp counts as it ends.
     fn fix_ramp(&mut self, ramp: &Ramp, now_ms: i64, is_planned: bool) -> Option<Serve> {
-        if ramp
-            .end_time
-            .is_none_or(|end| end.seconds <= now_ms / 1_000)
-        {
+        if ramp.is_over(now_ms) {
             return None;
         }
         let share = ramp_basis_points(ramp, now_ms);
@@ -243,7 +246,13 @@ impl<'f> Serving<'f> {
             return None;
         }
 
-        self.note(Qualifier::Ramp(ramp.clone()));
+        // A stop that lies ahead is not worth a word yet.
+        let noted = if ramp.is_stopped(now_ms) {
+            ramp.clone()
+        } else {
+            ramp.started(now_ms)
+        };
+        self.note(Qualifier::Ramp(noted));
         let otherwise = match ramp.otherwise.as_str() {
             "" => self.flag.default_variant(),
             named => named,

@@ -515,6 +515,7 @@ fn ramps(generation: v1::FractionalVersion) -> Json {
                     end_time: time(start + span),
                     start_basis_points,
                     end_basis_points,
+                    clock: None,
                 };
 
                 let key = format!("flag-{}", flags.len());

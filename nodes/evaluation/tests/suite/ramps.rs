@@ -24,6 +24,7 @@ fn ramp(span: i64, from: u32, to: Option<u32>) -> Ramp {
         end_time: time(START + span),
         start_basis_points: from,
         end_basis_points: to,
+        clock: None,
     }
 }
 
@@ -115,6 +116,52 @@ fn before_between_and_after() {
         (answer.variant, answer.reason),
         (Some("off"), Reason::Default),
         "no unit: the default"
+    );
+}
+
+#[test]
+fn nobody_changes_variant_when_the_clock_stops_or_starts() {
+    let users = |flag: &v1::Flag, second: i64| {
+        let snapshot = snapshot(flag, &v1::Environment::default());
+        let is_on = |user: &u32| {
+            let context = unit(&format!("user-{user}"));
+            let context = Context::new(&context);
+            evaluate(&snapshot, ENVIRONMENT, FLAG, &context, second * 1_000).variant == Some("on")
+        };
+        (0..2_000).filter(is_on).collect::<Vec<u32>>()
+    };
+
+    let planned = ramp(7_001, 300, Some(9_100));
+    let stopped = planned.stopped((START + 1_234) * 1_000);
+    let started = stopped.started((START + 50_000) * 1_000);
+    for (held, second, as_planned) in [
+        (&stopped, 1_000, 1_000),
+        (&stopped, 50_000, 1_234),
+        (&started, 50_000, 1_234),
+        (&started, 51_000, 2_234),
+        (&started, 90_000, 7_001),
+    ] {
+        assert_eq!(
+            users(&flag(held.clone()), START + second),
+            users(&flag(planned.clone()), START + as_planned),
+            "{second}"
+        );
+    }
+}
+
+#[test]
+fn the_document_of_a_held_ramp_ends_at_its_stop() {
+    let delayed = ramp(3_600, 0, None)
+        .stopped((START + 100) * 1_000)
+        .started((START + 160) * 1_000);
+    let held = delayed.stopped((START + 900) * 1_000);
+
+    let document = export(&[flag(held)], &v1::Environment::default());
+    let second = json!({"var": "$flagd.timestamp"});
+    let passed = json!({"-": [{"min": [{"max": [second, START + 60]}, START + 900]}, START + 60]});
+    assert_eq!(
+        document["flags"][FLAG]["targeting"],
+        json!({"fractional": [["on", passed], ["off", {"-": [3_600, passed]}]]})
     );
 }
 

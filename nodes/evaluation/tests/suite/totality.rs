@@ -64,6 +64,7 @@ fn any_ramp() -> impl Strategy<Value = rule::Serve> {
                     end_time: end.map(time),
                     start_basis_points,
                     end_basis_points,
+                    clock: None,
                 })
             },
         )

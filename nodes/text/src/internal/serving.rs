@@ -86,10 +86,15 @@ fn named_clause(qualifier: &Qualifier, name: Name<'_>) -> String {
         format!(
             "{} to {share} by {}",
             name(&ramp.variant),
-            words::time(ramp.end_time.as_ref())
+            words::time(ramp.delayed_end().as_ref())
         )
     };
     match qualifier {
+        Qualifier::Ramp(ramp) if ramp.stop_second().is_some() => format!(
+            "a ramp waits to raise {} to {}",
+            name(&ramp.variant),
+            share_text(ramp.end_basis_points.unwrap_or(10_000))
+        ),
         Qualifier::Ramp(ramp) => format!("a ramp raises {}", end(ramp)),
         Qualifier::PlannedRamp(ramp) => {
             format!("the new shares are those at the end of a ramp, which raises {}", end(ramp))

@@ -32,6 +32,7 @@ impl Parser<'_> {
             end_time: Some(end_time),
             start_basis_points: start_basis_points.unwrap_or(0),
             end_basis_points,
+            clock: None,
         })
     }
 

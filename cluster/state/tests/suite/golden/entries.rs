@@ -546,6 +546,7 @@ fn entries() -> Vec<(&'static str, entry::Command)> {
                             }),
                             start_basis_points: 100,
                             end_basis_points: Some(5_000),
+                            clock: None,
                         })),
                         name: String::new(),
                     }],

@@ -195,6 +195,7 @@ impl RuleForm {
             end_time: Some(time(end)?),
             start_basis_points: percentage(field, from)?.unwrap_or(0),
             end_basis_points: percentage(field, to)?,
+            clock: None,
         })
     }
 }

@@ -88,7 +88,8 @@ pub fn served(flag: &v1::Flag, rule: &v1::Rule, now_ms: i64) -> Html {
                 (variant(flag, &ramp.variant)) " from " (text::share(ramp.start_basis_points)) " to "
                 (text::share(ramp.end_basis_points.unwrap_or(10_000)))
                 small {
-                    (text::moment(ramp.start_time)) " to " (text::moment(ramp.end_time)) ", now at "
+                    (text::moment(ramp.delayed_start())) " to " (text::moment(ramp.delayed_end()))
+                    @if ramp.is_stopped(now_ms) { ", held at " } @else { ", now at " }
                     (text::share(ramp_basis_points(ramp, now_ms)))
                 }
             }

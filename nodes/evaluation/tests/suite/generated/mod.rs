@@ -297,6 +297,7 @@ fn ramp(names: Vec<String>) -> impl Strategy<Value = rule::Serve> {
                     end_time: time(from + span),
                     start_basis_points,
                     end_basis_points,
+                    clock: None,
                 })
             },
         )
