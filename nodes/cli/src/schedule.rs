@@ -53,7 +53,8 @@ pub enum ScheduleCommand {
 
 The given fields are applied to the flag at the scheduled time, with your permissions. Rules, variants and other items
 that someone adds or changes until then stay. If the change conflicts with such an edit, is invalid or is not permitted,
-the schedule records the error and the flag is unchanged. A freeze window delays it.")]
+the schedule records the error and the flag is unchanged. A hold, such as a freeze or the kill switch,
+delays a change that gives a variant to more users.")]
 pub struct CreateArgs {
     /// The flag.
     flag: String,

@@ -25,6 +25,7 @@ use crate::flags::schedules::{intent_of, time_ms};
 use crate::guards::{rollouts, shares};
 use crate::standing::{Reason, Standing, Subject, turns_off};
 use crate::state::key;
+use crate::traffic::Hold;
 
 /// `now` is the flag as the write has left it.
 pub(super) fn compare(
@@ -333,7 +334,9 @@ fn stopped(
     };
 
     let mut reasons = standing.reasons.iter();
-    if reasons.any(|reason| matches!(reason, Reason::NoUsers(_) | Reason::Tripped)) {
+    if reasons.any(|reason| {
+        matches!(reason, Reason::NoUsers(_)) || reason.hold() == Some(Hold::KillSwitch)
+    }) {
         return None;
     }
     let barrier = state.barrier_with(record, target, required)?;

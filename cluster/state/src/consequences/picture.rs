@@ -18,6 +18,7 @@ use crate::experiments::campaigns::open_round;
 use crate::guards::{rollouts, shares};
 use crate::standing::{Standing, Subject};
 use crate::state::{Key, key};
+use crate::traffic::{ActiveHold, Hold};
 
 #[derive(Debug)]
 pub(super) struct Picture {
@@ -61,6 +62,11 @@ pub(super) struct ExperimentPicture {
     pub audience: Audience,
     /// Its phase ends when enrolled users leave.
     pub follows_audience: bool,
+}
+
+/// Whether the hold rests on a guardrail's evidence, which a person's edit discards.
+const fn is_guardrails_pause(active: &ActiveHold) -> bool {
+    matches!(active.hold, Hold::Reduction | Hold::Pause | Hold::Blindness)
 }
 
 impl Picture {
@@ -159,7 +165,8 @@ impl State {
             guardrails: self
                 .is_releasing(record)
                 .then(|| self.acting_guardrails(id, experiment.map(AsRef::as_ref))),
-            is_held: record.guard.is_some() && self.guard_hold_ms(id) != 0,
+            is_held: record.guard.is_some()
+                && self.holds(&id.0, &id.1).iter().any(is_guardrails_pause),
             proposed_rollbacks: self.proposed_rollbacks(id),
             experiment: experiment.map(experiment_picture),
             phased_out: self.phased_out(record),

@@ -6,6 +6,7 @@ use super::{Finding, Kind};
 use crate::access::changes::part;
 use crate::standing::{Barrier, Progress, Reason, Shortfall, Standing, Subject};
 use crate::state::key;
+use crate::traffic::Hold;
 
 pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<Finding> {
     let named = |standing: &Standing| reach.named(&key(part(&standing.name, 1), standing.flag()));
@@ -71,20 +72,12 @@ fn loses_history_sooner(old: Option<&Standing>, reason: &Reason) -> bool {
     reason.is_about_history() && !old.is_some_and(|old| old.reasons.iter().any(is_as_bad))
 }
 
-/// Whether a schedule that a freeze, a guardrail or a proposed rollback has held past its time now runs at once.
+/// Whether a schedule that a hold has kept past its time now runs at once.
 pub(super) fn is_released(old: &Standing, new: &Standing, now_ms: i64) -> bool {
     let holds = |reason: &Reason| {
-        matches!(
-            reason,
-            Reason::Overdue { .. }
-                | Reason::MissedInFreeze { .. }
-                | Reason::HeldByGuardrail
-                | Reason::Proposal { .. }
-                | Reason::Reduced
-        )
+        reason.hold().is_some() || matches!(reason, Reason::MissedInFreeze { .. })
     };
-    let stops_it =
-        |reason: &Reason| reason.progress() > Progress::Progresses && *reason != Reason::Tripped;
+    let stops_it = |reason: &Reason| reason.progress() > Progress::Progresses;
 
     new.subject == Subject::Schedule
         && new.time_ms <= now_ms
@@ -109,12 +102,21 @@ fn ends_unasked(old: &Standing, named: Named) -> bool {
 
 /// Why something that the write has begun will not progress. Waiting for an approval is how many things begin.
 fn first_reason(new: &Standing) -> Option<&Reason> {
-    if matches!(new.subject, Subject::Freeze | Subject::Request) {
+    let is_held = |reason: &Reason| match new.subject {
+        Subject::Schedule | Subject::Ramp => reason.hold().is_some(),
+        // A person's start sets aside what the flag's guardrails have seen.
+        Subject::Rollout | Subject::Experiment | Subject::Campaign => {
+            matches!(reason.hold(), Some(Hold::Freeze | Hold::Restore))
+        }
+        Subject::KillSwitch | Subject::Reduction | Subject::Freeze | Subject::Request => false,
+    };
+
+    if new.subject == Subject::Request {
         return None;
     }
     new.reasons.iter().find(|reason| {
         (reason.progress() == Progress::CannotFinish && !reason.is_about_history())
-            || matches!(reason, Reason::Frozen { .. } | Reason::Overdue { .. })
+            || is_held(reason)
     })
 }
 
@@ -129,9 +131,10 @@ fn new_reason<'a>(old: &Standing, new: &'a Standing, named: Named) -> Option<&'a
     let is_worse = |reason: &Reason| {
         let is_unhidden = has_improved
             && reason.progress() <= old.progress()
+            && !matches!(reason, Reason::Interrupted { .. })
             && !matches!(
-                reason,
-                Reason::Tripped | Reason::Undone | Reason::Interrupted { .. }
+                reason.hold(),
+                Some(Hold::KillSwitch | Hold::Rollback | Hold::LeftPause)
             );
         let is_new = !has(old, reason) && reason.progress() > Progress::Progresses && !is_unhidden;
         is_new || lasts_longer(old, reason)
@@ -148,11 +151,11 @@ fn has(standing: &Standing, reason: &Reason) -> bool {
 }
 
 /// The end of the freeze that a reason waits for.
-const fn thaw_ms(reason: &Reason) -> Option<i64> {
-    match reason {
-        Reason::Frozen { until_ms } | Reason::Overdue { until_ms } => Some(*until_ms),
-        _ => None,
-    }
+fn thaw_ms(reason: &Reason) -> Option<i64> {
+    let freeze = reason
+        .active_hold()
+        .filter(|active| active.hold == Hold::Freeze)?;
+    freeze.until_ms()
 }
 
 fn lasts_longer(old: &Standing, reason: &Reason) -> bool {
@@ -170,7 +173,9 @@ fn is_news(subject: Subject, reason: &Reason, named: Named) -> bool {
         (Subject::Campaign, Reason::NeedsApproval) => !named.campaign && !named.decision,
         (Subject::Campaign, Reason::Paused) => !named.campaign,
         (_, Reason::Paused) => !(named.rollout || named.experiment || named.campaign),
-        (_, Reason::Tripped | Reason::Undone | Reason::Reduced | Reason::GuardrailPause) => {
+        (_, Reason::Held { by, .. } | Reason::Overdue { by, .. })
+            if by.hold == Hold::KillSwitch || by.hold.is_by_guardrail() =>
+        {
             !named.decision
         }
         _ => true,

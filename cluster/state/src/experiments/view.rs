@@ -99,8 +99,6 @@ pub struct ExperimentView {
     pub reallocate: AutonomyLevel,
     /// Log time until which growth is held off.
     pub cool_down_until_ms: i64,
-    /// End of the freeze window that log time lies in; 0: none.
-    pub frozen_until_ms: i64,
     /// Name of the newest decision; empty when there is none.
     pub last_decision: String,
     /// The present weights, in the order of the arms.
@@ -291,13 +289,8 @@ impl State {
                 .unwrap_or_else(crate::access::oversight::default_levels),
             reallocate: self.effective_level(&flag, ActionClass::Reallocate),
             cool_down_until_ms: held.map_or(0, |flag_record| {
-                self.holding(
-                    flag_record
-                        .cool_down_until_ms
-                        .max(self.guard_hold_ms(&flag)),
-                )
+                self.holding(flag_record.cool_down_until_ms)
             }),
-            frozen_until_ms: self.frozen_until(environment).unwrap_or(0),
             last_decision: last_decision.unwrap_or_default(),
             weights: weights_of(&record.runs, definition.arms.len()),
         })

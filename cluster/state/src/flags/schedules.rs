@@ -311,18 +311,18 @@ impl State {
             HoldEnd::PrerequisiteMet(required) => !self.may_lift(part, together, required),
             _ => true,
         });
-        if holds.is_empty() {
-            return holds;
-        }
-
-        // An overtaken schedule does not wait, because it will fail.
-        let is_overtaken = self
-            .overtaking_schedule(&part.environment, &part.schedule)
-            .is_some();
-        if is_overtaken || self.is_withdrawal(part) || !self.schedule_raises_exposure(part) {
+        if !holds.is_empty() && !self.obeys_holds(part) {
             holds.clear();
         }
         holds
+    }
+
+    /// Whether a hold can stop this schedule itself. An overtaken one does not wait, because it will fail.
+    pub(crate) fn obeys_holds(&self, part: &ScheduleRecord) -> bool {
+        let is_overtaken = self
+            .overtaking_schedule(&part.environment, &part.schedule)
+            .is_some();
+        !is_overtaken && !self.is_withdrawal(part) && self.schedule_raises_exposure(part)
     }
 
     /// Whether a change may be what lets users past an unmet prerequisite, for which it would then wait for ever.

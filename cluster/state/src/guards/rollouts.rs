@@ -391,10 +391,4 @@ impl State {
         }
         stage.waits
     }
-
-    /// When the freeze that the environment is in ends.
-    #[must_use]
-    pub fn freeze_end_ms(&self, environment: &str) -> Option<i64> {
-        self.frozen_until(environment)
-    }
 }

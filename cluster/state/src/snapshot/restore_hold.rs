@@ -12,11 +12,9 @@ use featureops_proto::v1::{FreezeWindow, Oversight, Principal, principal};
 use featureops_proto::{timestamp, unix_ms};
 
 use crate::State;
-use crate::access::changes::part;
 use crate::access::oversight::MAX_FREEZES;
 use crate::apply::{Context, limit_reached};
 use crate::replay::levels;
-use crate::standing::{Standing, Subject};
 use crate::state::{MAX_OVERSIGHTS, key};
 
 /// Tells a hold from other freezes. It is stored, so it must not change.
@@ -38,24 +36,6 @@ impl State {
         let is_hold =
             |window: &FreezeWindow| window.reason == REASON && covers(window, self.log_time_ms());
         Some(oversight.freezes.iter().position(is_hold)? + 1)
-    }
-
-    /// Whether a freeze keeps something from changing what users get at a time.
-    #[must_use]
-    pub fn is_held_at(&self, standing: &Standing, time_ms: i64) -> bool {
-        let environment = part(&standing.name, 1);
-        let obeys_freezes = match standing.subject {
-            Subject::Schedule => self
-                .schedules
-                .get(&key(environment, part(&standing.name, 3)))
-                .is_some_and(|record| !self.is_withdrawal(record)),
-            Subject::Ramp => self.feature_level() >= levels::APPROVAL_BY_EFFECT,
-            Subject::Rollout | Subject::Experiment | Subject::Campaign | Subject::Reduction => true,
-            Subject::KillSwitch | Subject::Request | Subject::Freeze => false,
-        };
-
-        let freezes = self.oversight(environment).freezes;
-        obeys_freezes && freezes.iter().any(|window| covers(window, time_ms))
     }
 
     /// Freezes every environment that has a flag, from the backup's time on. Call it after [`State::restore`].

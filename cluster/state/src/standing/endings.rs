@@ -106,7 +106,8 @@ impl State {
             .map(|stage| i64::from(stage.seconds) * 1_000)
             .sum();
         let start_ms = self
-            .thaw_ms(&flag.environment, self.log_time_ms())
+            .freeze_at(&flag.environment, self.log_time_ms())
+            .and_then(|freeze| freeze.until_ms())
             .unwrap_or(self.log_time_ms());
 
         start_ms + remaining_ms + ROLLOUT_MARGIN_MS

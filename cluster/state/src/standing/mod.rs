@@ -1,10 +1,12 @@
 //! The standing of everything under way: whether it progresses, waits for someone or cannot finish, and why.
 //!
 //! `status`, the inbox and the console list from it, and the warnings about a write compare it before and after.
+//! Whether a hold stops something is [the gate's](crate::traffic) answer, so what is said to wait does wait.
 //! It reads definitions and records, and analyzes no events, so it is cheap to ask about one flag.
 
 mod barriers;
 mod endings;
+mod holds;
 mod releases;
 mod requests;
 mod retention;
@@ -21,6 +23,7 @@ pub(crate) use self::endings::turns_off;
 pub use self::retention::Shortfall;
 use crate::State;
 use crate::store::Resource as _;
+use crate::traffic::{ActiveHold, Hold};
 
 /// The kinds of things that can be under way.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -116,17 +119,22 @@ pub enum Reason {
         end_ms: i64,
     },
 
-    Tripped,
-    /// A guardrail has undone the rollout.
-    Undone,
+    /// A hold stops it, or will still stop a schedule at its time.
+    Held {
+        /// The flag that is held. For a schedule, it may be another flag of the same change. A freeze has none.
+        flag: String,
+        by: ActiveHold,
+    },
+    /// As [`Self::Held`], for a schedule whose time has come.
+    Overdue {
+        flag: String,
+        by: ActiveHold,
+    },
+
     Paused,
-    /// Service-wide metrics got worse twice during the rollout.
-    Suspect,
-    /// A guardrail has reduced a variant's traffic, or removed the variant.
-    Reduced,
     /// The rollout asks for the approval of a stage, or about a long watch.
     Asks,
-    /// The newest decision that waits for approval, by name.
+    /// The newest decision that waits for approval and is no hold, by name.
     Proposal {
         decision: String,
     },
@@ -151,22 +159,7 @@ pub enum Reason {
     NoBudget,
     /// The campaign is between rounds, and has had the time to propose another.
     OutOfVariants,
-    /// The schedule's time has come, and a guardrail's pause holds it.
-    HeldByGuardrail,
-    /// The schedule's time has come, and a freeze holds it.
-    Overdue {
-        until_ms: i64,
-    },
-    /// A restore added the freeze, which has this number in its environment's list.
-    Restored {
-        freeze_number: usize,
-    },
 
-    Frozen {
-        until_ms: i64,
-    },
-    /// A guardrail pauses traffic increases, and ends that pause by itself.
-    GuardrailPause,
     /// The schedule's time has come, but an earlier one ran late, and it keeps its distance from that.
     Spaced,
     /// The campaign waits for the end of an experiment that is not its own.
@@ -199,11 +192,9 @@ impl Reason {
             Self::CannotArchive => ("cannot_archive", CannotFinish),
             Self::Outdated { .. } => ("outdated", CannotFinish),
             Self::EndPassed { .. } => ("end_passed", CannotFinish),
-            Self::Tripped => ("tripped", Waits),
-            Self::Undone => ("undone", Waits),
+            Self::Held { by, .. } => holds::entry(by),
+            Self::Overdue { by, .. } => holds::overdue_entry(by),
             Self::Paused => ("paused", Waits),
-            Self::Suspect => ("suspect", Waits),
-            Self::Reduced => ("reduced", Waits),
             Self::Asks => ("asks", Waits),
             Self::Proposal { .. } => ("proposal", Waits),
             Self::GuardrailsBlind => ("guardrails_blind", Waits),
@@ -215,11 +206,6 @@ impl Reason {
             Self::AutonomyLimited => ("autonomy_limited", Waits),
             Self::NoBudget => ("no_budget", Waits),
             Self::OutOfVariants => ("out_of_variants", Waits),
-            Self::HeldByGuardrail => ("held_by_guardrail", Waits),
-            Self::Overdue { .. } => ("overdue", Waits),
-            Self::Restored { .. } => ("restored", Waits),
-            Self::Frozen { .. } => ("frozen", Delayed),
-            Self::GuardrailPause => ("guardrail_pause", Delayed),
             Self::Spaced => ("spaced", Delayed),
             Self::FlagInUse { .. } => ("flag_in_use", Delayed),
             Self::GuardrailsOnlyRecord => ("guardrails_only_record", Progresses),
@@ -235,6 +221,21 @@ impl Reason {
     #[must_use]
     pub const fn progress(&self) -> Progress {
         self.entry().1
+    }
+
+    /// The hold that it names, with what ends it.
+    #[must_use]
+    pub const fn active_hold(&self) -> Option<&ActiveHold> {
+        match self {
+            Self::Held { by, .. } | Self::Overdue { by, .. } => Some(by),
+            _ => None,
+        }
+    }
+
+    /// The kind of hold that it names.
+    #[must_use]
+    pub fn hold(&self) -> Option<Hold> {
+        self.active_hold().map(|active| active.hold)
     }
 
     /// Whether it says that an experiment will lose its history. No other reason may hide that, because it has a deadline.
@@ -329,6 +330,18 @@ impl State {
         all
     }
 
+    /// The reason of a hold that is itself listed as under way. Empty unless it is in force.
+    fn reasons_of_kind(&self, record: &FlagRecord, hold: Hold) -> Vec<Reason> {
+        self.holds(&record.environment, &record.flag)
+            .into_iter()
+            .filter(|active| active.hold == hold)
+            .map(|by| Reason::Held {
+                flag: record.flag.clone(),
+                by,
+            })
+            .collect()
+    }
+
     fn record_standings(&self, record: &FlagRecord) -> Vec<Standing> {
         let kill_switch = record.trip.as_ref().map(|trip| {
             Standing::new(
@@ -336,7 +349,7 @@ impl State {
                 flag_name(record),
                 &record.flag,
                 trip.time.as_ref().map_or(0, unix_ms),
-                vec![Reason::Tripped],
+                self.reasons_of_kind(record, Hold::KillSwitch),
             )
         });
 
@@ -374,55 +387,34 @@ impl State {
             .collect()
     }
 
-    /// The start and end of each of an environment's freezes.
-    fn freeze_windows(&self, environment: &str) -> impl Iterator<Item = std::ops::Range<i64>> {
-        let oversight = self.oversight.get(environment);
-        oversight
-            .and_then(|record| record.definition.as_ref())
-            .into_iter()
-            .flat_map(|definition| &definition.freezes)
+    fn freeze_standings(&self, environment: &str) -> Vec<Standing> {
+        let holds = self.environment_holds(environment);
+        if holds.is_empty() {
+            return Vec::new();
+        }
+
+        let start_ms = self
+            .oversight(environment)
+            .freezes
+            .iter()
             .filter_map(|window| {
                 Some(unix_ms(window.start.as_ref()?)..unix_ms(window.end.as_ref()?))
             })
-    }
-
-    /// When the freezes that cover a time are over, including those that follow without a gap.
-    fn thaw_ms(&self, environment: &str, time_ms: i64) -> Option<i64> {
-        let end_of_freeze = |time_ms: &i64| {
-            self.freeze_windows(environment)
-                .filter(|window| window.contains(time_ms))
-                .map(|window| window.end)
-                .max()
-        };
-        std::iter::successors(end_of_freeze(&time_ms), end_of_freeze).last()
-    }
-
-    /// The reason of whatever moves by itself, while a freeze lasts.
-    fn frozen_now(&self, environment: &str) -> Option<Reason> {
-        self.thaw_ms(environment, self.log_time_ms())
-            .map(|until_ms| Reason::Frozen { until_ms })
-    }
-
-    fn freeze_standings(&self, environment: &str) -> Vec<Standing> {
-        let start_ms = self
-            .freeze_windows(environment)
-            .filter(|window| window.contains(&self.log_time_ms()))
-            .map(|window| window.start)
+            .filter(|span| span.contains(&self.log_time_ms()))
+            .map(|span| span.start)
             .min();
+        let reasons = holds.into_iter().map(|by| Reason::Held {
+            flag: String::new(),
+            by,
+        });
 
-        let hold = self
-            .restore_hold_number(environment)
-            .map(|freeze_number| Reason::Restored { freeze_number });
-
-        Vec::from_iter(start_ms.map(|start_ms| {
-            Standing::new(
-                Subject::Freeze,
-                names::oversight(environment),
-                "",
-                start_ms,
-                Vec::from_iter(hold.or_else(|| self.frozen_now(environment))),
-            )
-        }))
+        vec![Standing::new(
+            Subject::Freeze,
+            names::oversight(environment),
+            "",
+            start_ms.unwrap_or(0),
+            reasons.collect(),
+        )]
     }
 }
 

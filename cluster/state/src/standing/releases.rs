@@ -8,18 +8,22 @@ use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::experiment::{Policy, State as ExperimentState};
 use featureops_proto::v1::rollout::State as RolloutState;
 use featureops_proto::v1::{
-    AutonomyLevel, Campaign, Decision, GuardAction, GuardHealth, Rollout, Rule,
+    AutonomyLevel, Campaign, Decision, Experiment, GuardAction, GuardHealth, Rollout, Rule,
 };
 use featureops_proto::{Collection, Name, unix_ms};
+use featureops_rules::ramp_exposure;
 
-use super::{Reason, Standing, Subject, flag_name};
+use super::holds::is_rollback;
+use super::{Progress, Reason, Standing, Subject, flag_name};
 use crate::State;
 use crate::access::oversight::ActionClass;
 use crate::experiments::allocation::{BUCKETS, weights_of};
 use crate::experiments::campaigns::{CHAMPION_BEHIND_PREREQUISITES, open_round};
+use crate::experiments::duration::planned_close_ms;
 use crate::experiments::{enrollment_close_ms, is_external};
 use crate::guards::{rollouts, shares};
 use crate::state::{Key, key};
+use crate::traffic::{Hold, Mover, mover_of_split};
 
 /// A campaign starts no round with less traffic on new variants than this, in basis points.
 const LEAST_CAMPAIGN_BUDGET: u32 = 100;
@@ -58,6 +62,17 @@ fn protects(decision: &Decision) -> bool {
     decision.action() == Action::Trip || guard.any(|guard| guard.action() > GuardAction::Hold)
 }
 
+const fn reaches_nobody(reason: &Reason) -> bool {
+    matches!(reason, Reason::NoUsers(_))
+}
+
+/// Whether it is a hold under which a fixed split collects its result as planned, and which asks nothing of a person.
+fn only_stops_increases(reason: &Reason) -> bool {
+    reason
+        .hold()
+        .is_some_and(|hold| !matches!(hold, Hold::Reduction | Hold::Proposal))
+}
+
 impl State {
     /// The numbers of the flag's proposals to take traffic from a harmful variant.
     pub(crate) fn proposed_rollbacks(&self, flag: &Key) -> Vec<u64> {
@@ -80,39 +95,60 @@ impl State {
             return all;
         }
 
+        // What the flag's guardrails ask of a person is said once, by the first thing that they watch.
+        let mut is_told = !all.is_empty();
         for rule in record.definition.iter().flat_map(|flag| &flag.rules) {
-            all.extend(self.ramp_standing(record, rule, all.is_empty()));
+            let reasons = if self.is_rising_ramp(record, rule) {
+                let reasons = self.ramp_reasons(record, rule, is_told);
+                is_told = true;
+                reasons
+            } else if shares::is_growing(rule, self.log_time_ms()) {
+                // No hold stops a decrease.
+                Vec::new()
+            } else {
+                continue;
+            };
+
+            let name = format!("{}/rules/{}", flag_name(record), rule.id);
+            all.push(Standing::new(Subject::Ramp, name, &record.flag, 0, reasons));
         }
-        if all.is_empty() {
+        if !is_told {
             all.extend(self.reduction_standing(record));
         }
         all
     }
 
+    /// Why a mover does not go on: its holds, and what else keeps users from the rule `target`.
+    /// After a rollback, that is the only reason.
+    fn mover_reasons(
+        &self,
+        record: &FlagRecord,
+        mover: Mover,
+        target: Option<&Rule>,
+    ) -> Vec<Reason> {
+        let mut reasons = self.held_reasons(record, mover);
+        if reasons.iter().any(is_rollback) {
+            reasons.retain(is_rollback);
+        } else if !reasons.iter().any(reaches_nobody) {
+            reasons.extend(self.barrier(record, target).map(Reason::NoUsers));
+        }
+        reasons
+    }
+
     fn rollout_standing(&self, record: &FlagRecord, rollout: &Rollout) -> Standing {
-        let course = rollout.course.as_ref();
-        let has_stepped_back = course.is_some_and(|course| course.breach.is_some());
-        let is_suspect = has_stepped_back && course.is_some_and(|course| course.breaches >= 2);
-        let mut reasons = Vec::new();
+        let mut rules = record.definition.iter().flat_map(|flag| &flag.rules);
+        let rule = rules.find(|rule| rule.id == rollout.rule);
+        let mut reasons = self.mover_reasons(record, Mover::Stage, rule);
 
-        if record.trip.is_some() || rollout.undone.is_some() {
-            reasons.extend(record.trip.is_some().then_some(Reason::Tripped));
-            reasons.extend(rollout.undone.is_some().then_some(Reason::Undone));
-        } else {
-            let mut rules = record.definition.iter().flat_map(|flag| &flag.rules);
-            let rule = rules.find(|rule| rule.id == rollout.rule);
-            reasons.extend(self.barrier(record, rule).map(Reason::NoUsers));
-            reasons.extend(self.rollout_ending(record, rollout));
-            reasons.extend((rollout.state() == RolloutState::Paused).then_some(Reason::Paused));
-            reasons.extend(is_suspect.then_some(Reason::Suspect));
-            reasons.extend(self.guard_reasons(record, false));
-
-            let has_asked = course.is_some_and(|course| course.has_asked);
-            reasons.extend(has_asked.then_some(Reason::Asks));
-            if has_stepped_back && !is_suspect && !reasons.contains(&Reason::GuardrailPause) {
-                reasons.push(Reason::GuardrailPause);
+        if !reasons.iter().any(is_rollback) {
+            if rollout.state() == RolloutState::Paused {
+                reasons.insert(0, Reason::Paused);
             }
-            reasons.extend(self.frozen_now(&record.environment));
+            reasons.extend(self.rollout_ending(record, rollout));
+            self.add_guard_reasons(record, false, &mut reasons);
+
+            let has_asked = rollout.course.iter().any(|course| course.has_asked);
+            reasons.extend(has_asked.then_some(Reason::Asks));
         }
 
         Standing::new(
@@ -126,35 +162,35 @@ impl State {
 
     fn experiment_standing(&self, flag: &FlagRecord, record: &ExperimentRecord) -> Standing {
         let definition = record.definition.as_ref();
+        let policy = definition.map_or(Policy::Fixed, Experiment::policy);
+        let mover = definition.map_or(Mover::Allocation, mover_of_split);
+        let mut of_flag = self.mover_reasons(flag, mover, None);
+
+        if !of_flag.iter().any(is_rollback) {
+            if policy == Policy::Fixed && !self.is_close_overdue(record) {
+                of_flag.retain(|reason| !only_stops_increases(reason));
+            }
+            if record.state() == ExperimentState::Paused {
+                of_flag.insert(0, Reason::Paused);
+            }
+            of_flag.extend(only_variant(record));
+            of_flag.extend(self.experiment_ending(flag, record));
+
+            let has_guardrails = definition.is_some_and(|design| !design.guardrails.is_empty());
+            self.add_guard_reasons(flag, has_guardrails, &mut of_flag);
+
+            if policy == Policy::Ramp {
+                of_flag.extend(self.stopped_climb(flag, record));
+            } else if policy != Policy::Fixed {
+                of_flag.extend(self.stopped_bandit(flag, record));
+            }
+        }
+
         let optimizer = record.optimizer.as_ref();
         let is_edited = optimizer.is_some_and(|optimizer| optimizer.arms_edited);
         let mut reasons = Vec::from_iter(is_edited.then_some(Reason::VariantsEdited));
         reasons.extend(self.retention_reason(record));
-
-        if flag.trip.is_some() {
-            reasons.push(Reason::Tripped);
-        } else {
-            reasons.extend(self.barrier(flag, None).map(Reason::NoUsers));
-            reasons.extend(only_variant(record));
-            reasons.extend(self.experiment_ending(flag, record));
-            reasons.extend((record.state() == ExperimentState::Paused).then_some(Reason::Paused));
-
-            let has_guardrails = definition.is_some_and(|design| !design.guardrails.is_empty());
-            reasons.extend(self.guard_reasons(flag, has_guardrails));
-
-            if definition.is_some_and(|design| design.policy() == Policy::Ramp) {
-                reasons.extend(self.stopped_climb(flag, record));
-            } else if definition.is_some_and(|design| design.policy() != Policy::Fixed) {
-                reasons.extend(self.stopped_bandit(flag, record));
-            }
-
-            // A fixed split collects its result in a freeze too.
-            if definition.is_some_and(|design| design.policy() == Policy::Fixed) {
-                reasons.retain(|reason| *reason != Reason::GuardrailPause);
-            } else {
-                reasons.extend(self.frozen_now(&flag.environment));
-            }
-        }
+        reasons.append(&mut of_flag);
 
         Standing::new(
             Subject::Experiment,
@@ -163,6 +199,12 @@ impl State {
             record.start_ms,
             reasons,
         )
+    }
+
+    /// Whether the planned end of an experiment's enrollment has passed, and users still enter.
+    fn is_close_overdue(&self, record: &ExperimentRecord) -> bool {
+        enrollment_close_ms(record).is_none()
+            && planned_close_ms(record).is_some_and(|close_ms| close_ms < self.log_time_ms())
     }
 
     /// Why a bandit will neither move traffic nor propose to. A campaign says that of its round itself.
@@ -201,65 +243,68 @@ impl State {
             .collect()
     }
 
-    /// What the flag's guardrails wait for is said once, by the first of its standings.
-    fn ramp_standing(&self, record: &FlagRecord, rule: &Rule, is_first: bool) -> Option<Standing> {
+    /// Whether a rule has a timed ramp that has yet to raise exposure.
+    pub(crate) fn is_rising_ramp(&self, record: &FlagRecord, rule: &Rule) -> bool {
+        let now_ms = self.log_time_ms();
+        let mut definition = record.definition.iter();
+        // Until the raise to feature level 11, a paused ramp is stored as a split.
         let mut paused = record.guard.iter().flat_map(|guard| &guard.paused_ramps);
-        let is_paused = paused.any(|ramp| ramp.id == rule.id);
-        if !is_paused && !shares::is_growing(rule, self.log_time_ms()) {
-            return None;
+
+        paused.any(|ramp| ramp.id == rule.id)
+            || (shares::is_growing(rule, now_ms)
+                && definition.any(|flag| ramp_exposure(flag, rule, now_ms).may_rise()))
+    }
+
+    /// `is_told`: an earlier standing of the flag says what its guardrails ask of a person.
+    fn ramp_reasons(&self, record: &FlagRecord, rule: &Rule, is_told: bool) -> Vec<Reason> {
+        let mut reasons = self.mover_reasons(record, Mover::Ramp, Some(rule));
+        if is_told || reasons.iter().any(is_rollback) {
+            return reasons;
         }
 
-        let mut reasons = Vec::new();
-        if record.trip.is_some() {
-            reasons.push(Reason::Tripped);
-        } else {
-            reasons.extend(self.barrier(record, Some(rule)).map(Reason::NoUsers));
-            if is_first {
-                // Only a proposed rollback pauses a ramp, and not one that moves users to control.
-                let guarding = self.guard_reasons(record, false).into_iter();
-                reasons.extend(
-                    guarding
-                        .filter(|reason| is_paused || !matches!(reason, Reason::Proposal { .. })),
-                );
-            } else if is_paused {
-                reasons.push(Reason::GuardrailPause);
-            }
-            reasons.extend(self.frozen_now(&record.environment));
-        }
-
-        let name = format!("{}/rules/{}", flag_name(record), rule.id);
-        Some(Standing::new(Subject::Ramp, name, &record.flag, 0, reasons))
+        // Only a hold stops a ramp.
+        let is_held = reasons.iter().any(|reason| reason.hold().is_some());
+        self.add_guard_reasons(record, false, &mut reasons);
+        reasons.retain(|reason| match reason {
+            Reason::Proposal { .. } => false,
+            Reason::GuardrailsBlind => is_held,
+            _ => true,
+        });
+        reasons
     }
 
     fn reduction_standing(&self, record: &FlagRecord) -> Option<Standing> {
         let progress = record.guard.as_ref()?;
-        let is_reduced = progress.action() > GuardAction::Hold
-            && record.trip.is_none()
-            && record.definition.iter().all(|flag| !flag.disabled)
-            && self.guard_hold_ms(&key(&record.environment, &record.flag)) != 0;
+        if record.trip.is_some() || record.definition.iter().any(|flag| flag.disabled) {
+            return None;
+        }
 
-        is_reduced.then(|| {
+        let reasons = self.reasons_of_kind(record, Hold::Reduction);
+        (!reasons.is_empty()).then(|| {
             Standing::new(
                 Subject::Reduction,
                 flag_name(record),
                 &record.flag,
                 progress.step_down_ms.values().copied().max().unwrap_or(0),
-                vec![Reason::Reduced],
+                reasons,
             )
         })
     }
 
-    /// What the guardrails and the automatic decisions of a flag that is not tripped wait for.
+    /// Adds what the guardrails and the automatic decisions of a flag ask of a person, beyond the holds among `reasons`.
     /// `has_other_guardrails` is set for an experiment that judges some guardrails itself.
-    fn guard_reasons(&self, record: &FlagRecord, has_other_guardrails: bool) -> Vec<Reason> {
+    fn add_guard_reasons(
+        &self,
+        record: &FlagRecord,
+        has_other_guardrails: bool,
+        reasons: &mut Vec<Reason>,
+    ) {
         let environment = record.environment.as_str();
         let Some(plan) = self.guard_plan(environment, &record.flag) else {
-            return Vec::new();
+            return;
         };
 
         let is_guarded = !plan.rules.is_empty();
-        let is_held = is_guarded && plan.progress.hold_until_ms > self.log_time_ms();
-        let is_reduced = is_held && plan.progress.action() > GuardAction::Hold;
         let is_blind = is_guarded
             && plan.active
             && self
@@ -283,17 +328,15 @@ impl State {
                 decision: decision.name.clone(),
             });
 
-        [
-            is_reduced.then_some(Reason::Reduced),
-            recorded_harm,
-            is_blind.then_some(Reason::GuardrailsBlind),
-            proposal,
-            (is_held && !is_reduced).then_some(Reason::GuardrailPause),
-            only_records.then_some(Reason::GuardrailsOnlyRecord),
-        ]
-        .into_iter()
-        .flatten()
-        .collect()
+        reasons.extend(recorded_harm);
+        reasons.extend(is_blind.then_some(Reason::GuardrailsBlind));
+        if reasons
+            .iter()
+            .all(|reason| reason.hold() != Some(Hold::Proposal))
+        {
+            reasons.extend(proposal);
+        }
+        reasons.extend(only_records.then_some(Reason::GuardrailsOnlyRecord));
     }
 
     /// The experiment of a campaign's running round has a standing of its own.
@@ -302,9 +345,13 @@ impl State {
         let Some(record) = self.flags.get(&id) else {
             return vec![Reason::NoUsers(super::Barrier::Archived)];
         };
-        let mut reasons = Vec::from_iter(self.barrier(record, None).map(Reason::NoUsers));
+        let mut reasons = self.held_reasons(record, Mover::Round);
+        if !reasons.iter().any(reaches_nobody) {
+            reasons.extend(self.barrier(record, None).map(Reason::NoUsers));
+        }
 
         if campaign.state() == CampaignState::Paused {
+            reasons.retain(reaches_nobody);
             reasons.push(if campaign.paused_itself {
                 Reason::Interrupted {
                     cause: campaign.status.clone(),
@@ -331,6 +378,8 @@ impl State {
             None => self.campaign_interruption(environment, campaign),
         };
         if let Some(cause) = interruption {
+            // The campaign pauses for what the guardrail or the kill switch has done, and outlasts that hold.
+            reasons.retain(|reason| reason.progress() != Progress::Waits);
             reasons.push(Reason::Interrupted { cause });
         } else if self.effective_level(&id, ActionClass::Reallocate) < AutonomyLevel::A4Bounded
             && !is_ending_round
@@ -346,7 +395,6 @@ impl State {
         if budget.is_some_and(|budget| budget < LEAST_CAMPAIGN_BUDGET) {
             reasons.push(Reason::NoBudget);
         }
-        reasons.extend(self.frozen_now(environment));
 
         if open_round(campaign).is_none()
             && let Some(other) = self.experiments.get(&record.experiment)

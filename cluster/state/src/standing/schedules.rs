@@ -5,7 +5,6 @@ use std::sync::Arc;
 use featureops_proto::internal::flag::{FIELDS, Kind};
 use featureops_proto::internal::targeting::edits;
 use featureops_proto::log::{FlagRecord, ScheduleRecord};
-use featureops_proto::v1::GuardAction;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::{Collection, Name};
@@ -15,8 +14,8 @@ use crate::State;
 use crate::access::changes::change_of;
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::flags::stages::{ends_a_change, is_launch};
-use crate::guards::rollouts;
 use crate::state::key;
+use crate::traffic::{ActiveHold, Hold, HoldEnd};
 
 fn action_of(record: &ScheduleRecord) -> Option<&Action> {
     record.definition.as_ref()?.action.as_ref()
@@ -26,24 +25,35 @@ fn archives(record: &ScheduleRecord) -> bool {
     matches!(action_of(record), Some(Action::Archive(_)))
 }
 
-/// Whether the schedule fails once a later one has run. An end does not, and neither does a change of labels.
-fn can_be_overtaken(record: &ScheduleRecord) -> bool {
+fn only_labels(record: &ScheduleRecord) -> bool {
     let is_label = |path: &String| {
         FIELDS
             .iter()
             .any(|(name, kind)| name == path && *kind == Kind::Label)
     };
-    let only_labels = match action_of(record) {
+    match action_of(record) {
         Some(Action::Change(change)) => change
             .update_mask
             .as_ref()
             .is_some_and(|mask| !mask.paths.is_empty() && mask.paths.iter().all(is_label)),
         _ => false,
-    };
-    !only_labels && intent_of(record).is_none_or(|intent| !intent.is_end)
+    }
+}
+
+/// Whether the schedule fails once a later one has run. An end does not, and neither does a change of labels.
+fn can_be_overtaken(record: &ScheduleRecord) -> bool {
+    !only_labels(record) && intent_of(record).is_none_or(|intent| !intent.is_end)
 }
 
 impl State {
+    /// The standings of a flag's pending schedules, in the order in which they run.
+    #[must_use]
+    pub fn flag_schedule_standings(&self, environment: &str, flag: &str) -> Vec<Standing> {
+        self.flag_record(environment, flag)
+            .map(|record| self.schedule_standings(record))
+            .unwrap_or_default()
+    }
+
     pub(super) fn schedule_standings(&self, flag: &FlagRecord) -> Vec<Standing> {
         let queue = self.schedules.queue_of(&key(&flag.environment, &flag.flag));
 
@@ -52,11 +62,7 @@ impl State {
             let (earlier, rest) = queue.split_at(position);
             let name = Name::format(&record.environment, Collection::Schedules, &record.schedule);
             let mut reasons = Vec::from_iter(self.schedule_failure(flag, record, &name, earlier));
-            reasons.extend(self.schedule_freeze(record, rest));
-            reasons.extend(
-                self.schedule_hold(flag, record)
-                    .or_else(|| self.cause_of_delay(record)),
-            );
+            reasons.extend(self.schedule_waits(record, rest));
 
             all.push(Standing::new(
                 Subject::Schedule,
@@ -120,87 +126,111 @@ impl State {
                 .any(|other| self.schedules.pending_of(&key(&flag.environment, other)) == 0)
     }
 
-    /// What a freeze does to the schedule. `rest` has the flag's schedules from this one on.
-    fn schedule_freeze(
+    /// Why the schedule does not run at its time. `rest` has the flag's schedules from this one on.
+    fn schedule_waits(&self, record: &ScheduleRecord, rest: &[Arc<ScheduleRecord>]) -> Vec<Reason> {
+        let is_due = time_ms(record) <= self.log_time_ms();
+        let holds = self.holds_at_its_time(record);
+        if holds.is_empty() {
+            let is_spaced_out = is_due
+                && (!self.is_spaced(record)
+                    || self
+                        .companions(record)
+                        .iter()
+                        .any(|other| !self.is_spaced(other)));
+            return Vec::from_iter(is_spaced_out.then_some(Reason::Spaced));
+        }
+
+        let reason = |by: ActiveHold| {
+            let flag = self.held_flag(record, &by);
+            match self.missed_in_freeze(record, rest, &by) {
+                Some(missed) => missed,
+                None if is_due => Reason::Overdue { flag, by },
+                None => Reason::Held { flag, by },
+            }
+        };
+        holds.into_iter().map(reason).collect()
+    }
+
+    /// The other schedules of the same change that apply together with this one.
+    fn companions(&self, record: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
+        let mut others = self.rest_of_change(record);
+        others.retain(|other| time_ms(other) == time_ms(record));
+        others
+    }
+
+    /// The holds that stop the schedule now if it is due, and otherwise those that are foreseen for its time.
+    fn holds_at_its_time(&self, record: &ScheduleRecord) -> Vec<ActiveHold> {
+        let due_ms = time_ms(record);
+        let mut holds = self.schedule_holds(record);
+        if due_ms <= self.log_time_ms() {
+            return holds;
+        }
+
+        // A prerequisite is often launched by an earlier schedule of its own.
+        let may_be_met = |active: &ActiveHold| match &active.end {
+            HoldEnd::PrerequisiteMet(required) => {
+                let queue = self.schedules.queue_of(&key(&record.environment, required));
+                queue.first().is_some_and(|first| time_ms(first) <= due_ms)
+            }
+            _ => false,
+        };
+        holds.retain(|active| {
+            active.hold != Hold::Freeze && active.lasts_to(due_ms) && !may_be_met(active)
+        });
+
+        if let Some(freeze) = self.freeze_at(&record.environment, due_ms)
+            && self.obeys_freezes(record)
+        {
+            holds.push(freeze);
+        }
+        holds
+    }
+
+    /// Whether a freeze at its time would stop the schedule.
+    pub(crate) fn obeys_freezes(&self, record: &ScheduleRecord) -> bool {
+        self.obeys_holds(record)
+            || self
+                .companions(record)
+                .iter()
+                .any(|other| self.obeys_holds(other))
+    }
+
+    /// The flag that has the hold: the schedule's own, or that of another part of its change.
+    fn held_flag(&self, record: &ScheduleRecord, active: &ActiveHold) -> String {
+        let (environment, flag) = flag_of(record);
+        if matches!(active.hold, Hold::Freeze | Hold::Restore) {
+            return flag;
+        }
+
+        let companions = self.companions(record);
+        let other_flags = companions.iter().map(|other| flag_of(other).1);
+        std::iter::once(flag.clone())
+            .chain(other_flags)
+            .find(|candidate| self.holds(&environment, candidate).contains(active))
+            .unwrap_or(flag)
+    }
+
+    /// The reason if the hold is a freeze during which a later schedule runs, so that this one never does.
+    fn missed_in_freeze(
         &self,
         record: &ScheduleRecord,
         rest: &[Arc<ScheduleRecord>],
+        active: &ActiveHold,
     ) -> Option<Reason> {
-        let due_ms = time_ms(record);
-        let now_ms = self.log_time_ms();
-        let until_ms = self.thaw_ms(&record.environment, due_ms.max(now_ms))?;
-        if self.is_withdrawal(record) {
+        if active.hold != Hold::Freeze || !can_be_overtaken(record) {
             return None;
         }
 
+        let until_ms = active.until_ms()?;
         let overtaking = rest.iter().find(|later| {
             let is_own_end =
                 ends_a_change(later) && change_of(&later.schedule) == change_of(&record.schedule);
-            (due_ms + 1..until_ms).contains(&time_ms(later))
-                && (is_own_end || self.is_withdrawal(later))
-        });
-        Some(match overtaking {
-            Some(later) if can_be_overtaken(record) => Reason::MissedInFreeze {
-                until_ms,
-                by: later.schedule.clone(),
-            },
-            _ if due_ms <= now_ms => Reason::Overdue { until_ms },
-            _ => Reason::Frozen { until_ms },
-        })
-    }
-
-    /// Why a schedule whose time has come has not run. The schedules of one change apply together, so each waits for the others.
-    fn cause_of_delay(&self, record: &Arc<ScheduleRecord>) -> Option<Reason> {
-        if time_ms(record) > self.log_time_ms() {
-            return None;
-        }
-
-        let mut together = self.rest_of_change(record);
-        together.retain(|other| time_ms(other) == time_ms(record));
-        together.push(Arc::clone(record));
-        if together.iter().any(|part| self.guardrail_holds(part)) {
-            return Some(Reason::HeldByGuardrail);
-        }
-        if let Some(proposal) = together.iter().find_map(|part| self.holding_rollback(part)) {
-            return Some(proposal);
-        }
-        let waiting = together.iter().find(|part| !self.may_run(part, true))?;
-
-        Some(match self.guard_hold_ms(&flag_of(waiting)) {
-            0 => Reason::Spaced,
-            _ => Reason::HeldByGuardrail,
-        })
-    }
-
-    /// The proposed rollback for whose answer a schedule waits. It holds the schedules that must wait their turn.
-    fn holding_rollback(&self, record: &ScheduleRecord) -> Option<Reason> {
-        let flag = flag_of(record);
-        if !self.awaits_protection(&flag) || self.may_run(record, false) {
-            return None;
-        }
-
-        let number = *self.proposed_rollbacks(&flag).first()?;
-        Some(Reason::Proposal {
-            decision: Name::format(&flag.0, Collection::Decisions, number),
-        })
-    }
-
-    /// What a kill switch or a guardrail does to a schedule that gives users a variant.
-    fn schedule_hold(&self, flag: &FlagRecord, record: &ScheduleRecord) -> Option<Reason> {
-        if flag.trip.is_some() {
-            return (is_launch(record) && !self.is_withdrawal(record)).then_some(Reason::Tripped);
-        }
-
-        let hold_ms = self.guard_hold_ms(&key(&flag.environment, &flag.flag));
-        let is_held_stage = hold_ms > time_ms(record) && !self.may_run(record, true);
-        if !is_held_stage && !self.guardrail_holds(record) {
-            return None;
-        }
-        Some(match &flag.guard {
-            _ if rollouts::is_undone(flag) => Reason::Undone,
-            Some(progress) if progress.action() > GuardAction::Hold => Reason::Reduced,
-            _ if time_ms(record) <= self.log_time_ms() => Reason::HeldByGuardrail,
-            _ => Reason::GuardrailPause,
+            (time_ms(record) + 1..until_ms).contains(&time_ms(later))
+                && (is_own_end || !(only_labels(later) || self.obeys_freezes(later)))
+        })?;
+        Some(Reason::MissedInFreeze {
+            until_ms,
+            by: overtaking.schedule.clone(),
         })
     }
 }

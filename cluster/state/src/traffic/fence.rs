@@ -36,7 +36,8 @@ pub(crate) fn check_unheld(holds: &[ActiveHold], field: &str, value: &str) -> Re
 }
 
 /// What changes an experiment's split.
-pub(crate) fn mover_of_split(definition: &Experiment) -> Mover {
+#[must_use]
+pub fn mover_of_split(definition: &Experiment) -> Mover {
     if definition.policy() == Policy::Ramp {
         Mover::Step
     } else {

@@ -135,6 +135,18 @@ impl ActiveHold {
         }
     }
 
+    /// Whether it lasts until a person acts.
+    #[must_use]
+    pub const fn needs_person(&self) -> bool {
+        match self.end {
+            HoldEnd::Person
+            | HoldEnd::Answer(_)
+            | HoldEnd::FreezeRemoved(_)
+            | HoldEnd::TurnedOn => true,
+            HoldEnd::Time(_) | HoldEnd::Guardrail | HoldEnd::PrerequisiteMet(_) => false,
+        }
+    }
+
     /// Whether it is still in force at a later time, if nothing else happens.
     #[must_use]
     pub fn lasts_to(&self, time_ms: i64) -> bool {
@@ -206,29 +218,33 @@ impl State {
     /// The holds that are in force on every flag of an environment.
     #[must_use]
     pub fn environment_holds(&self, environment: &str) -> Vec<ActiveHold> {
-        let now_ms = self.log_time_ms();
-        let restore = self.restore_hold_number(environment);
-        let windows = self
-            .oversight
-            .get(environment)
-            .and_then(|record| record.definition.as_ref())
-            .map_or(&[][..], |oversight| oversight.freezes.as_slice());
-
-        let until_ms = windows
-            .iter()
-            .enumerate()
-            .filter(|(index, _)| restore != Some(index + 1))
-            .filter_map(|(_, window)| {
-                Some(unix_ms(window.start.as_ref()?)..unix_ms(window.end.as_ref()?))
-            })
-            .filter(|span| span.contains(&now_ms))
-            .map(|span| span.end)
-            .max();
-
-        let restored =
-            restore.map(|number| ActiveHold::new(Hold::Restore, HoldEnd::FreezeRemoved(number)));
-        let frozen = until_ms.map(|end_ms| ActiveHold::new(Hold::Freeze, HoldEnd::Time(end_ms)));
+        let restored = self
+            .restore_hold_number(environment)
+            .map(|number| ActiveHold::new(Hold::Restore, HoldEnd::FreezeRemoved(number)));
+        let frozen = self.freeze_at(environment, self.log_time_ms());
         restored.into_iter().chain(frozen).collect()
+    }
+
+    /// The freeze that covers a time, other than a restore's. It lasts through those that follow it without a gap.
+    pub(crate) fn freeze_at(&self, environment: &str, time_ms: i64) -> Option<ActiveHold> {
+        let oversight = self.oversight.get(environment)?.definition.as_ref()?;
+        let restore = self.restore_hold_number(environment);
+        let end_of_freeze = |time_ms: &i64| {
+            oversight
+                .freezes
+                .iter()
+                .enumerate()
+                .filter(|(index, _)| restore != Some(index + 1))
+                .filter_map(|(_, window)| {
+                    Some(unix_ms(window.start.as_ref()?)..unix_ms(window.end.as_ref()?))
+                })
+                .filter(|span| span.contains(time_ms))
+                .map(|span| span.end)
+                .max()
+        };
+
+        let end_ms = std::iter::successors(end_of_freeze(&time_ms), end_of_freeze).last()?;
+        Some(ActiveHold::new(Hold::Freeze, HoldEnd::Time(end_ms)))
     }
 
     fn guardrail_hold(&self, flag: &Key, record: &FlagRecord) -> Option<ActiveHold> {

@@ -14,6 +14,7 @@ mod fence;
 mod holds;
 mod table;
 
-pub(crate) use fence::{check_unheld, mover_of_split};
+pub(crate) use fence::check_unheld;
+pub use fence::mover_of_split;
 pub use holds::{ActiveHold, Hold, HoldEnd};
 pub use table::{Answer, Mover, answer, blocks};

@@ -11,9 +11,10 @@ use featureops_proto::v1::metric::Direction;
 use featureops_proto::v1::{Campaign, CampaignRound, DecisionDigest, DecisionInputs};
 use featureops_state::State;
 use featureops_state::campaigns::{check_variant, open_round};
+use featureops_state::traffic::Mover;
 use featureops_text::internal::variant::with_texts;
 
-use crate::insights::{attention, under_way};
+use crate::insights::{attention, hold_text, under_way};
 
 /// Why a campaign pauses before its first round.
 const NOTHING_TO_TEST: &str = "it has no variant to test. Add variants of your own";
@@ -64,9 +65,20 @@ pub fn situation(state: &State, environment: &str, id: &str) -> Option<Situation
 /// A campaign with its status, current results and scorecard.
 #[must_use]
 pub fn describe(state: &State, environment: &str, id: &str) -> Option<Campaign> {
-    let situation = situation(state, environment, id)?;
+    let mut situation = situation(state, environment, id)?;
     let stored = &situation.campaign;
-    let timed_hold = state.timed_campaign_hold(environment, stored);
+    let holds = state.holds_against(environment, &stored.flag, Mover::Round);
+    let timed = if let Some(active) = holds.first() {
+        situation.hold = Some(hold_text::cause_and_end(&stored.flag, active));
+        hold_text::before_time(&stored.flag, active)
+    } else {
+        let cool_down = state.timed_campaign_hold(environment, stored);
+        cool_down.map(|(lead, until_ms)| (lead.to_owned(), until_ms))
+    };
+
+    let timed_hold = timed
+        .as_ref()
+        .map(|(lead, until_ms)| (lead.as_str(), *until_ms));
     let (mut step, mut timed_status) = campaign::next_with_time(&situation, timed_hold);
     let needs_variants = if let Step::Propose(plan) = &mut step {
         if let Some(flag) = state.flag(environment, &stored.flag) {

@@ -16,13 +16,14 @@ use featureops_state::State;
 use featureops_state::guards::GuardPlan;
 use featureops_state::rollouts::next_stage;
 use featureops_state::standing::{Barrier, Reason, Subject};
+use featureops_state::traffic::{ActiveHold, Hold, HoldEnd, Mover};
 use featureops_text::format::{key_of, share_text};
 
 use super::inputs::{Assessed, proposed_alarm};
 use super::names::Names;
 use super::read::Window;
 use super::{health, incidents, status};
-use crate::insights::standing_text;
+use crate::insights::{hold_text, standing_text};
 use crate::learning::millis;
 
 const LOOK_FOR_OUTAGE: &str =
@@ -156,39 +157,86 @@ fn reduction_cause(state: &State, plan: &GuardPlan) -> Option<String> {
     })
 }
 
-/// The states that only a person can end.
-fn for_person(state: &State, rollout: &Rollout, plan: &GuardPlan) -> Option<Waiting> {
-    let waiting = |reason: String| Waiting::new(Wait::Person, reason);
-    let suspect = rollout
-        .course
-        .as_ref()
-        .filter(|course| course::is_suspect(course));
-
-    if rollout.state() == Phase::RolledBack {
-        let cause =
-            rollback_cause(state, rollout).unwrap_or_else(|| "The flag was rolled back".to_owned());
-        let advice = "After the fix, resume the flag. It starts again from the first stage";
-        Some(waiting(cause).advising(Advice::ResumeFlag, advice))
-    } else if rollout.state() == Phase::Paused {
-        let reason = format!("It is paused ({})", rollout.note);
-        Some(waiting(reason).advising(Advice::ResumeRollout, "To go on, resume the rollout"))
-    } else if let Some(breach) = suspect.and_then(|course| course.breach.as_ref()) {
-        let reason = format!(
-            "It is a suspect, because service-wide metrics got worse during it twice: {}",
-            notice::doubt(breach)
-        );
-        let advice =
-            "To try again, resume the rollout. That accepts the metrics of the last hour as normal";
-        Some(waiting(reason).advising(Advice::ResumeRollout, advice))
-    } else if plan.progress.action() > GuardAction::Hold {
-        let reason = format!(
-            "A guardrail has lowered its share{}",
-            reduction_cause(state, plan).unwrap_or_default()
-        );
-        Some(waiting(reason).advising(Advice::Cancel, "Cancel the rollout, and fix the variant"))
-    } else {
-        None
+/// The wait for any hold, without what the guardrails have seen.
+fn for_hold(flag: &str, active: &ActiveHold) -> Waiting {
+    let reason = format!(
+        "It waits, because {}",
+        hold_text::cause_and_end(flag, active)
+    );
+    match active.end {
+        HoldEnd::Answer(number) => for_decision(number, reason),
+        _ if active.hold == Hold::LeftPause => Waiting::new(Wait::Person, reason)
+            .advising(Advice::ResumeFlag, "After the fix, resume the flag"),
+        _ if active.needs_person() => Waiting::new(Wait::Person, reason),
+        _ if active.hold == Hold::Freeze => {
+            Waiting::new(Wait::Freeze, reason).until(active.until_ms())
+        }
+        _ => Waiting::new(Wait::Guardrail, reason).until(active.until_ms()),
     }
+}
+
+fn for_decision(number: u64, reason: String) -> Waiting {
+    Waiting {
+        subject: number,
+        ..Waiting::new(Wait::Person, reason)
+    }
+    .advising(
+        Advice::ReviewDecision,
+        format!("A person must approve or reject decision {number}"),
+    )
+}
+
+/// The wait for a hold that a guardrail or the kill switch has left to a person, with its evidence.
+fn for_harm(
+    state: &State,
+    rollout: &Rollout,
+    plan: &GuardPlan,
+    active: &ActiveHold,
+) -> Option<Waiting> {
+    let waiting = |reason: String| Waiting::new(Wait::Person, reason);
+    match active.hold {
+        Hold::KillSwitch | Hold::Rollback => {
+            let cause = rollback_cause(state, rollout)
+                .unwrap_or_else(|| "The flag was rolled back".to_owned());
+            let advice = "After the fix, resume the flag. It starts again from the first stage";
+            Some(waiting(cause).advising(Advice::ResumeFlag, advice))
+        }
+        Hold::Reduction => {
+            let reason = format!(
+                "A guardrail has lowered its share{}",
+                reduction_cause(state, plan).unwrap_or_default()
+            );
+            let advice = "Cancel the rollout, and fix the variant";
+            Some(waiting(reason).advising(Advice::Cancel, advice))
+        }
+        Hold::StepBack if active.needs_person() => {
+            let reason = format!(
+                "It is a suspect, because service-wide metrics got worse during it twice: {}",
+                notice::doubt(rollout.course.as_ref()?.breach.as_ref()?)
+            );
+            let advice = "To try again, resume the rollout. That accepts the metrics of the last hour as normal";
+            Some(waiting(reason).advising(Advice::ResumeRollout, advice))
+        }
+        _ => None,
+    }
+}
+
+/// The states that only a person can end.
+fn for_person(
+    state: &State,
+    rollout: &Rollout,
+    plan: &GuardPlan,
+    holds: &[ActiveHold],
+) -> Option<Waiting> {
+    if rollout.state() == Phase::Paused {
+        let reason = format!("It is paused ({})", rollout.note);
+        let waiting = Waiting::new(Wait::Person, reason);
+        return Some(waiting.advising(Advice::ResumeRollout, "To go on, resume the rollout"));
+    }
+
+    holds
+        .iter()
+        .find_map(|active| for_harm(state, rollout, plan, active))
 }
 
 /// The wait of a rollout whose variant no user gets, so that its guardrails get no evidence.
@@ -380,16 +428,9 @@ fn for_proposal(state: &State, plan: &GuardPlan) -> Waiting {
     let cause = reduction_cause(state, plan).unwrap_or_default();
 
     match status::proposal(state, plan).and_then(|(number, _)| number.parse::<u64>().ok()) {
-        Some(number) => Waiting {
-            subject: number,
-            ..Waiting::new(
-                Wait::Person,
-                format!("A guardrail proposes to reduce its traffic{cause}"),
-            )
-        }
-        .advising(
-            Advice::ReviewDecision,
-            format!("A person must approve or reject decision {number}"),
+        Some(number) => for_decision(
+            number,
+            format!("A guardrail proposes to reduce its traffic{cause}"),
         ),
         None => Waiting::new(
             Wait::Person,
@@ -405,14 +446,8 @@ fn for_proposal(state: &State, plan: &GuardPlan) -> Waiting {
 /// The wait for a person's answer to an alarm that may not roll back alone.
 fn for_alarm(state: &State, plan: &GuardPlan) -> Option<Waiting> {
     let number: u64 = key_of(&proposed_alarm(state, plan)?.name).parse().ok()?;
-    let waiting = Waiting {
-        subject: number,
-        ..Waiting::new(Wait::Person, "An alarm proposes to roll it back".to_owned())
-    };
-    Some(waiting.advising(
-        Advice::ReviewDecision,
-        format!("A person must approve or reject decision {number}"),
-    ))
+    let reason = "An alarm proposes to roll it back".to_owned();
+    Some(for_decision(number, reason))
 }
 
 fn for_guardrails(state: &State, plan: &GuardPlan, assessed: &Assessed) -> Option<Waiting> {
@@ -463,7 +498,8 @@ pub fn stalled(state: &State, environment: &str, flag: &str) -> Option<String> {
         health::named_summary(state, environment, &health)
     };
 
-    for_person(state, &rollout, &plan)
+    let holds = state.holds_against(environment, flag, Mover::Stage);
+    for_person(state, &rollout, &plan, &holds)
         .map(|waiting| waiting.text())
         .or_else(problem)
         .or_else(|| question(&rollout).map(|waiting| waiting.text()))
@@ -533,11 +569,7 @@ fn with_inbox(state: &State, rollout: &Rollout, plan: &GuardPlan, waiting: Waiti
 }
 
 /// The wait of a rollout that nothing objects to.
-fn for_time(state: &State, environment: &str, stage: &GuardStage) -> Waiting {
-    if let Some(end_ms) = state.freeze_end_ms(environment) {
-        return Waiting::new(Wait::Freeze, "It waits for the freeze to end").until(Some(end_ms));
-    }
-
+fn for_time(stage: &GuardStage) -> Waiting {
     let share = share_text(stage.next_basis_points);
     let reason = match stage.next_basis_points {
         0 => "It completes when its watch period has passed".to_owned(),
@@ -573,9 +605,10 @@ pub fn measure(
     }
 
     if rollout.undone.is_some() && rollout.end_time.is_none() {
-        let waiting = core
-            .replica
-            .read(|state| for_person(state, rollout, &GuardPlan::default()))?;
+        let waiting = core.replica.read(|state| {
+            let holds = state.holds_against(environment, flag, Mover::Stage);
+            for_person(state, rollout, &GuardPlan::default(), &holds)
+        })?;
         return Some(waiting.into_status(None));
     }
 
@@ -597,13 +630,20 @@ pub fn measure(
             Some(with_inbox(state, rollout, &plan, waiting))
         };
 
-        for_person(state, rollout, &plan)
+        let holds = state.holds_against(environment, flag, Mover::Stage);
+        let left_to_person = holds.iter().find(|active| active.needs_person());
+
+        for_person(state, rollout, &plan, &holds)
             .or_else(|| for_alarm(state, &plan))
             .or_else(|| for_barrier(state, &plan))
-            .or_else(guarded)
+            .or_else(|| {
+                // What the guardrails see explains a wait, but must not promise an end that needs a person.
+                guarded().filter(|waiting| left_to_person.is_none() || waiting.wait == Wait::Person)
+            })
             .or_else(|| question(rollout))
             .or_else(|| for_completion(state, &plan, &stage))
-            .unwrap_or_else(|| for_time(state, environment, &stage))
+            .or_else(|| Some(for_hold(flag, left_to_person.or(holds.first())?)))
+            .unwrap_or_else(|| for_time(&stage))
     });
 
     let scope = assessed

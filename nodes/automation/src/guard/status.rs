@@ -17,6 +17,7 @@ use featureops_state::State;
 use featureops_state::guards::GuardPlan;
 use featureops_state::guards::series::{self, BY_USER, SUMS};
 use featureops_state::store::{ABSENT, record_name};
+use featureops_state::traffic::Hold;
 
 use super::inputs::Assessed;
 use super::names::Names;
@@ -77,15 +78,7 @@ fn next_step(state: &State, plan: &GuardPlan, name: &str, problems: &[GuardCover
 
     match (name, proposal(state, plan)) {
         ("rolled_back", _) => "A person must resume the flag".to_owned(),
-        (_, Some((number, _))) => {
-            let grows = if plan.grows && plan.progress.held_ms == 0 {
-                ". The rollout keeps growing until then"
-            } else {
-                ""
-            };
-
-            format!("A person must approve or reject decision {number}{grows}")
-        }
+        (_, Some((number, _))) => format!("A person must approve or reject decision {number}"),
         ("stepped_down" | "arm_removed", _) => {
             format!("Growth waits until a person sets the flag's shares or reverts decision {last}")
         }
@@ -191,6 +184,12 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
     let rollout = state
         .rollout(environment, flag)
         .filter(|rollout| rollout.end_time.is_none());
+    let is_paused = || {
+        let holds = state.holds(environment, flag);
+        holds
+            .iter()
+            .any(|active| matches!(active.hold, Hold::Pause | Hold::Blindness))
+    };
     let name = match plan.progress.action() {
         _ if plan.tripped => "rolled_back",
         _ if !plan.active => "inactive",
@@ -201,7 +200,7 @@ pub fn describe(state: &State, environment: &str, flag: &str) -> Option<Guard> {
         }
         _ => match problems.first() {
             Some(first) => health::state_name(first.problem()),
-            None if plan.progress.hold_until_ms > state.log_time_ms() => "held",
+            None if is_paused() => "held",
             None => calm_state(state, &plan),
         },
     };

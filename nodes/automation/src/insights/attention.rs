@@ -104,11 +104,11 @@ impl Problem {
 }
 
 /// Whether the experiment has a winner, and only a person's command is missing to ship it.
-fn awaits_shipping(view: &ExperimentView, found: &Judgement) -> bool {
+/// A freeze can last for weeks, so a person should know of a winner that it keeps from shipping.
+fn awaits_shipping(view: &ExperimentView, found: &Judgement, is_frozen: bool) -> bool {
     let still_climbs = view.experiment.policy() == experiment::Policy::Ramp
         && view.reallocate >= AutonomyLevel::A2Recommend;
-    let goes_on_by_itself =
-        view.frozen_until_ms == 0 && (still_climbs || auto_promotes(&view.inputs));
+    let goes_on_by_itself = !is_frozen && (still_climbs || auto_promotes(&view.inputs));
 
     !goes_on_by_itself
         && found.assessment.winner().is_some()
@@ -127,6 +127,7 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(Problem, String
         Ok(outcome) => outcome.found,
         Err(error) => return Some((Problem::Unreadable, error.message().to_owned())),
     };
+    let is_frozen = !state.environment_holds(environment).is_empty();
     let is_proposed = state
         .flag_decisions(environment, &view.experiment.flag)
         .any(|decision| {
@@ -185,7 +186,7 @@ pub fn of(state: &State, environment: &str, id: &str) -> Option<(Problem, String
         None if has_winner && !found.lost_metrics().is_empty() => {
             (Problem::ShipByHand, result.action.clone())
         }
-        None if awaits_shipping(view, &found) => {
+        None if awaits_shipping(view, &found, is_frozen) => {
             (Problem::Winner(result.variant.clone()), advice())
         }
         None if (has_no_winner(result)

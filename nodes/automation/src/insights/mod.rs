@@ -13,6 +13,7 @@ pub mod draft;
 mod external;
 mod fields;
 mod gain;
+pub mod hold_text;
 pub mod hygiene;
 pub mod message;
 mod names;

@@ -6,9 +6,14 @@ use featureops_proto::internal::PRODUCTION;
 use featureops_proto::timestamp;
 use featureops_state::history::MAX_RETENTION_DAYS;
 use featureops_state::standing::{Barrier, Reason, Shortfall, Standing, Subject};
+use featureops_state::traffic::{ActiveHold, Hold, HoldEnd};
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::hints;
 use featureops_text::span::moment_text;
+
+use super::hold_text;
+
+const KEEP_TIME: &str = "To keep its time, remove the freeze or make the change by hand.";
 
 fn time_text(time_ms: i64) -> String {
     moment_text(Some(&timestamp(time_ms)))
@@ -157,10 +162,6 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
                 time_text(*time_ms)
             )
         }
-        Reason::HeldByGuardrail => format!(
-            "it was due at {}, and a guardrail pauses traffic increases",
-            time_text(standing.time_ms)
-        ),
         Reason::Spaced => format!(
             "it was due at {}, but an earlier change ran late, and it keeps its distance from that one",
             time_text(standing.time_ms)
@@ -173,14 +174,18 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
         Reason::EndPassed { end_ms } => {
             format!("it was to end at {}, which has passed", time_text(*end_ms))
         }
-        Reason::Tripped => format!("the kill switch of {flag} is on"),
-        Reason::Undone if standing.subject == Subject::Schedule => {
-            format!("a guardrail has undone the rollout of {flag}")
+        Reason::Held { by, .. }
+            if by.hold == Hold::Rollback && standing.subject == Subject::Rollout =>
+        {
+            "a guardrail has undone it".to_owned()
         }
-        Reason::Undone => "a guardrail has undone it".to_owned(),
+        Reason::Held { flag, by } => hold_text::cause(flag, by),
+        Reason::Overdue { flag, by } => format!(
+            "it was due at {}, and {}",
+            time_text(standing.time_ms),
+            hold_text::cause(flag, by)
+        ),
         Reason::Paused => "it is paused".to_owned(),
-        Reason::Suspect => "service-wide metrics got worse during it twice".to_owned(),
-        Reason::Reduced => format!("a guardrail has reduced the traffic of {flag}"),
         Reason::Asks => "it asks a person whether to go on".to_owned(),
         Reason::Proposal { decision } => format!("decision {} needs approval", key_of(decision)),
         Reason::GuardrailsBlind => "a guardrail cannot judge it".to_owned(),
@@ -199,16 +204,6 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
         Reason::NoBudget => {
             "the environment allows less than 1% of traffic on new variants".to_owned()
         }
-        Reason::Overdue { until_ms } => format!(
-            "it was due at {}, and a freeze holds it until {}",
-            time_text(standing.time_ms),
-            time_text(*until_ms)
-        ),
-        Reason::Restored { .. } => {
-            "the cluster was restored from a backup, and its automation is held".to_owned()
-        }
-        Reason::Frozen { until_ms } => format!("a freeze lasts until {}", time_text(*until_ms)),
-        Reason::GuardrailPause => "a guardrail pauses traffic increases".to_owned(),
         Reason::FlagInUse { experiment } => format!("experiment {experiment} uses the flag"),
         Reason::GuardrailsOnlyRecord => {
             format!("the protection level of {flag} keeps its guardrails from acting")
@@ -262,14 +257,72 @@ pub fn remedy(reason: &Reason) -> String {
         }
         Reason::NoUsers(Barrier::Rule { id }) => format!("Remove or narrow rule `{id}`."),
         Reason::NoUsers(Barrier::EmptySegment { segment }) => format!("Add users to {segment}."),
-        Reason::MissedInFreeze { .. } | Reason::Overdue { .. } => {
-            "To keep its time, remove the freeze or make the change by hand.".to_owned()
-        }
-        Reason::Restored { .. } => {
+        Reason::MissedInFreeze { .. } => KEEP_TIME.to_owned(),
+        Reason::Overdue { by, .. } if by.hold == Hold::Freeze => KEEP_TIME.to_owned(),
+        Reason::Held { by, .. } if by.hold == Hold::Restore => {
             "Repeat the kill switches and cancellations made since the backup.".to_owned()
         }
         _ => String::new(),
     }
+}
+
+fn resume_step(standing: &Standing, resume: &str) -> String {
+    let resume = command(standing, resume);
+    format!(
+        "Run {resume} to go on, or {} to end it.",
+        end_command(standing)
+    )
+}
+
+/// The step past a guardrail that has reduced the traffic of `flag`, or cannot judge it.
+fn guardrail_step(standing: &Standing, flag: &str) -> String {
+    if standing.subject == Subject::Rollout {
+        return format!(
+            "To go on anyway, run {}. To end it, run {}.",
+            command(standing, &format!("rollout advance {flag}")),
+            end_command(standing)
+        );
+    }
+    let show = command(standing, &format!("guardrail get {flag}"));
+    format!("{show} shows why, and how to go on.")
+}
+
+/// The command that ends a hold on `flag`. Empty if the hold ends by itself.
+fn hold_step(standing: &Standing, flag: &str, active: &ActiveHold) -> String {
+    let run = |words: String| command(standing, &words);
+    match (active.hold, &active.end) {
+        (_, HoldEnd::Time(_) | HoldEnd::Guardrail | HoldEnd::PrerequisiteMet(_)) => String::new(),
+        (_, HoldEnd::Answer(number)) => {
+            format!("Review it with {}.", run(format!("decision show {number}")))
+        }
+        (_, HoldEnd::FreezeRemoved(number)) => {
+            format!("Then run {}.", run(format!("freeze remove {number}")))
+        }
+        (Hold::Archived, HoldEnd::TurnedOn) => barrier_step(standing, &Barrier::Archived),
+        (_, HoldEnd::TurnedOn) => barrier_step(standing, &Barrier::Off),
+        (Hold::KillSwitch | Hold::Rollback | Hold::LeftPause, HoldEnd::Person) => format!(
+            "After the fix, run {}.",
+            run(format!("resume {flag} --reason TEXT"))
+        ),
+        (Hold::StepBack, HoldEnd::Person) => {
+            resume_step(standing, &format!("rollout resume {flag}"))
+        }
+        (_, HoldEnd::Person) => guardrail_step(standing, flag),
+    }
+}
+
+/// The step for a schedule that a hold on `flag` has kept past its time.
+fn overdue_step(standing: &Standing, flag: &str, active: &ActiveHold) -> String {
+    let step = match active.hold {
+        // The restore has an item of its own, which says what to do first.
+        Hold::Restore => String::new(),
+        hold if hold.is_by_guardrail() && !active.needs_person() => guardrail_step(standing, flag),
+        _ => hold_step(standing, flag, active),
+    };
+    hints::join(
+        &step,
+        &format!("To drop it, run {}.", end_command(standing)),
+    )
 }
 
 /// The rest of the next step, which is for the command line.
@@ -297,7 +350,7 @@ pub fn hint(standing: &Standing, reason: &Reason) -> String {
         Reason::Overtaken { .. } | Reason::AuthorLacksRights | Reason::EndPassed { .. } => {
             format!("Cancel it with {end}, and make the change again if it is still wanted.")
         }
-        Reason::MissedInFreeze { .. } | Reason::Overdue { .. } => format!("To drop it, run {end}."),
+        Reason::MissedInFreeze { .. } => format!("To drop it, run {end}."),
         Reason::CutShort { schedule, .. } => format!(
             "Unless that is intended, run {}.",
             run(format!("schedule cancel {schedule}"))
@@ -309,28 +362,17 @@ pub fn hint(standing: &Standing, reason: &Reason) -> String {
                 run(format!("change refresh {id}"))
             )
         }
-        Reason::Tripped | Reason::Undone => format!(
-            "After the fix, run {}.",
-            run(format!("resume {flag} --reason TEXT"))
-        ),
-        Reason::Paused | Reason::Suspect | Reason::Interrupted { .. } => {
-            let resume = run(match standing.subject {
+        Reason::Held { flag, by } => hold_step(standing, flag, by),
+        Reason::Overdue { flag, by } => overdue_step(standing, flag, by),
+        Reason::Paused | Reason::Interrupted { .. } => {
+            let resume = match standing.subject {
                 Subject::Experiment => format!("experiment start {id}"),
                 Subject::Campaign => format!("campaign resume {id}"),
                 _ => format!("rollout resume {flag}"),
-            });
-            format!("Run {resume} to go on, or {end} to end it.")
+            };
+            resume_step(standing, &resume)
         }
-        Reason::Reduced | Reason::GuardrailsBlind if standing.subject == Subject::Rollout => {
-            format!(
-                "To go on anyway, run {}. To end it, run {end}.",
-                run(format!("rollout advance {flag}"))
-            )
-        }
-        Reason::Reduced | Reason::GuardrailsBlind | Reason::HeldByGuardrail => format!(
-            "{} shows why, and how to go on.",
-            run(format!("guardrail get {flag}"))
-        ),
+        Reason::GuardrailsBlind => guardrail_step(standing, flag),
         Reason::HarmRecorded { .. } => format!(
             "Unless that is intended, run {}.",
             run(format!("trip {flag} --reason TEXT"))
@@ -367,13 +409,21 @@ pub fn hint(standing: &Standing, reason: &Reason) -> String {
         Reason::GuardrailsOnlyRecord => {
             format!("{} shows the level.", run(format!("autonomy get {flag}")))
         }
-        Reason::Restored { freeze_number } => format!(
-            "Then run {}.",
-            run(format!("freeze remove {freeze_number}"))
-        ),
-        Reason::Frozen { .. }
-        | Reason::GuardrailPause
-        | Reason::Spaced
-        | Reason::FlagInUse { .. } => String::new(),
+        Reason::Spaced | Reason::FlagInUse { .. } => String::new(),
     }
+}
+
+/// What keeps a pending schedule from running at its time, and what ends that, as in `it waits, because ...`.
+#[must_use]
+pub fn schedule_wait(standing: &Standing) -> Option<String> {
+    standing.reasons.iter().find_map(|reason| {
+        let cause = match reason {
+            Reason::Held { flag, by } | Reason::Overdue { flag, by } => {
+                hold_text::cause_and_end(flag, by)
+            }
+            Reason::Spaced | Reason::MissedInFreeze { .. } => cause(standing, reason),
+            _ => return None,
+        };
+        Some(format!("it waits, because {cause}"))
+    })
 }

@@ -11,7 +11,6 @@ use featureops_decision::result::Judgement;
 use featureops_decision::result::excluded::block as exclusion_block;
 use featureops_decision::result::findings::missed_events;
 use featureops_decision::{blocks, sample_ratio};
-use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::metric::Kind;
@@ -19,11 +18,12 @@ use featureops_proto::v1::{
     ArmStatus, AutonomyLevel, DecisionInputs, ExperimentStatus, MetricInput, MetricTotals,
     RampStatus, experiment,
 };
+use featureops_state::traffic::{ActiveHold, mover_of_split};
 use featureops_state::{ArmTotals, ExperimentView, State};
 use featureops_text::format::share_text;
 
 use super::outcome::Outcome;
-use super::{Material, hygiene, phases};
+use super::{Material, hold_text, hygiene, phases};
 
 /// The basis points by which a policy's wish must exceed the cap before the status names it.
 const NOTABLE_EXCESS: u32 = 50;
@@ -43,7 +43,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
             .flatten();
 
         let policy_state = state.served_policy_state(material.view.experiment.number);
-        let awaited = awaited_events(state, material.view.experiment.number);
+        let awaited = waits_for(state, environment, &material.view);
         Some((material, safe_variant, policy_state, awaited))
     })?;
 
@@ -207,9 +207,18 @@ fn ramp_of(inputs: &DecisionInputs) -> Option<RampStatus> {
     })
 }
 
-/// The sources whose events an experiment waits for, each as a reason.
-fn awaited_events(state: &State, number: u32) -> Vec<String> {
-    let mut reasons = Vec::new();
+/// The holds, the cool-down and the sources of events that an experiment waits for, each as a reason.
+fn waits_for(state: &State, environment: &str, view: &ExperimentView) -> Vec<String> {
+    let flag = &view.experiment.flag;
+    let number = view.experiment.number;
+    let mover = mover_of_split(&view.experiment);
+    let words = |active: &ActiveHold| hold_text::cause_and_end(flag, active);
+
+    let holds = state.holds_against(environment, flag, mover);
+    let mut reasons: Vec<String> = holds.iter().map(words).collect();
+    if view.cool_down_until_ms > 0 {
+        reasons.push("cool-down after a manual change".to_owned());
+    }
     if state.awaits_kafka(number) {
         reasons.push("the result does not yet include all events from Kafka".to_owned());
     }
@@ -250,17 +259,7 @@ fn blocked(view: &ExperimentView, judged: Option<&Judgement>, awaited: Vec<Strin
             .push("a person approves every change, until the experiment is restarted".to_owned());
     }
 
-    // A cool-down takes at most 30 days, and a guardrail's hold has no set end.
-    if view.cool_down_until_ms - view.inputs.log_time_ms > 31 * DAY_MS {
-        reasons.push(featureops_text::internal::hints::GUARDRAIL_HOLDS.to_owned());
-    } else if view.cool_down_until_ms > 0 {
-        reasons.push("cool-down after a manual change".to_owned());
-    }
-
     reasons.extend(awaited);
-    if view.frozen_until_ms > 0 {
-        reasons.push("freeze window".to_owned());
-    }
     let fixed = view.inputs.policy() == Policy::Fixed;
     let stops = blocks::blocks(&view.inputs)
         .into_iter()

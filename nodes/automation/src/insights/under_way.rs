@@ -11,6 +11,7 @@ use featureops_proto::log::ChangeRecord;
 use featureops_proto::unix_ms;
 use featureops_state::State;
 use featureops_state::standing::{Progress, Reason, Standing, Subject};
+use featureops_state::traffic::Hold;
 use featureops_text::format::key_of;
 use featureops_text::internal::pause;
 
@@ -115,11 +116,16 @@ fn as_sentence(clause: &str) -> String {
     sentence
 }
 
-/// Whether the kill switch, the undone rollout or the proposal has the item in the inbox.
+/// Whether the kill switch, the undone rollout, the restore or the proposal has the item in the inbox.
+/// A schedule that has missed its time has its own.
 fn is_listed_elsewhere(standing: &Standing, reason: &Reason) -> bool {
     match reason {
-        Reason::Tripped => standing.subject != Subject::KillSwitch,
-        Reason::Undone => standing.subject == Subject::Schedule,
+        Reason::Held { by, .. } => match by.hold {
+            Hold::KillSwitch => standing.subject != Subject::KillSwitch,
+            Hold::Rollback => standing.subject != Subject::Rollout,
+            Hold::Restore => standing.subject != Subject::Freeze,
+            hold => hold == Hold::Proposal,
+        },
         Reason::Proposal { .. } => true,
         _ => false,
     }
@@ -192,7 +198,7 @@ fn add_evidence(
             concern.summary = format!("The rollout of {flag} reaches no user");
         }
         (Subject::Rollout, _) => {
-            if *reason == Reason::Undone {
+            if reason.hold() == Some(Hold::Rollback) {
                 concern.summary = format!("The rollout of {flag} was undone");
             }
             concern.time_ms = unix_ms(&state.rollout(environment, flag)?.stage_time?);
@@ -344,7 +350,11 @@ fn concern(
     let computed = match (standing.subject, reason) {
         (_, Some(reason)) if reason.progress() == Progress::CannotFinish => None,
         (_, Some(Reason::HarmRecorded { .. })) => None,
-        (Subject::Experiment, Some(Reason::Tripped | Reason::Paused)) => None,
+        (Subject::Experiment, Some(reason))
+            if *reason == Reason::Paused || reason.hold() == Some(Hold::KillSwitch) =>
+        {
+            None
+        }
         (Subject::Rollout, _) if standing.progress() < Progress::Waits => {
             of_incident(state, standing)
         }

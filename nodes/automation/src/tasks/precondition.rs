@@ -17,7 +17,6 @@ pub const STAGE: &str = "-stage";
 pub const END: &str = "-end";
 const ENABLES: &str = "-enable:";
 const DISABLES: &str = "-disable:";
-const KILLED: &str = "the flag is killed; resume it, then ask for a new plan";
 const EDITED: &str =
     "the flag's targeting was edited or an earlier stage did not run; ask for a new plan";
 
@@ -58,16 +57,10 @@ fn stage_violation(change: &ScheduledChange, flag: &Flag) -> Option<&'static str
         })
     };
 
-    match () {
-        () if flag.trip.is_some() => Some(KILLED),
-        () if before
-            .filter(|rule| edited_rules(change).contains(rule))
-            .any(is_edited) =>
-        {
-            Some(EDITED)
-        }
-        () => None,
-    }
+    before
+        .filter(|rule| edited_rules(change).contains(rule))
+        .any(is_edited)
+        .then_some(EDITED)
 }
 
 /// Why a schedule must not be applied to this flag.
@@ -79,8 +72,5 @@ pub fn violation(schedule: &Schedule, flag: &Flag) -> Option<&'static str> {
         return stage_violation(change, flag);
     }
     let (_, expected) = id.split_once(ENABLES).or_else(|| id.split_once(DISABLES))?;
-    if flag.trip.is_some() && id.contains(ENABLES) {
-        return Some(KILLED);
-    }
     (expected != fingerprint(flag)).then_some(EDITED)
 }

@@ -174,7 +174,7 @@ pub fn describe(page: &mut Page, returning: &Returning, backup_time: Option<&Tim
         let remedy = if returning.holds.is_empty() {
             "to review them first, restore without --hold=false"
         } else {
-            "a freeze does not hold the end of a timed change"
+            "a freeze holds no change that only takes a variant away"
         };
         let count = plural(unheld, "item");
         page.line(

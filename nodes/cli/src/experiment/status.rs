@@ -141,15 +141,7 @@ fn holds(page: &mut Page, status: &v1::ExperimentStatus, result: &v1::Experiment
     }
     let reasons = status.blocked.iter().chain([&status.promotion]);
     let reasons = reasons.filter(|reason| !reason.is_empty() && !says(result, reason));
-    let line = |reason: &String| match &status.experiment {
-        Some(experiment) if reason == featureops_text::internal::hints::GUARDRAIL_HOLDS => {
-            format!(
-                "- {reason}; see 'featureops guardrail get {}'",
-                experiment.flag
-            )
-        }
-        _ => format!("- {reason}"),
-    };
+    let line = |reason: &String| format!("- {reason}");
     page.section("Automatic decisions", Tone::Plain, reasons.map(line));
 }
 

@@ -507,11 +507,9 @@ fn freezes(caller: &Caller, step: &Step) -> Result<Vec<String>, Status> {
     let start = |window: &v1::FreezeWindow| window.start.unwrap_or_default().seconds;
     let end = |window: &v1::FreezeWindow| window.end.unwrap_or_default().seconds;
 
-    let is_frozen = windows
-        .iter()
-        .any(|window| (start(window)..end(window)).contains(&now));
+    let is_frozen = replica.read(|state| !state.environment_holds(&caller.environment).is_empty());
     let state = if is_frozen {
-        "A freeze is in effect now, so automatic rollouts and scheduled changes wait."
+        "A freeze is in effect now, so automatic traffic increases wait. Decreases go on."
     } else {
         "No freeze is in effect now."
     };

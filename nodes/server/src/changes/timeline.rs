@@ -1,5 +1,8 @@
 //! Says who gets a flag now and after each pending step, and warns where a change defeats one of those steps.
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use featureops_automation::insights::standing_text;
 use featureops_core::targeting::intent;
 use featureops_core::targeting::timeline::{Standing, Step, Timeline};
 use featureops_evaluation::lint;
@@ -119,7 +122,7 @@ pub fn describe(steps: &[Step], present: &str, now_ms: i64) -> Vec<TimelineStep>
         title: title(step)
             + &new_values(step)
             + if step.after.trip.is_some() {
-                ", once it is resumed"
+                " (with the flag's shares once it is resumed)"
             } else {
                 ""
             },
@@ -128,6 +131,33 @@ pub fn describe(steps: &[Step], present: &str, now_ms: i64) -> Vec<TimelineStep>
     });
 
     now.into_iter().chain(later).collect()
+}
+
+/// Why each of these flags' pending schedules waits, by the schedule's name. It lacks those that nothing holds.
+pub fn waits<'a>(
+    state: &State,
+    environment: &str,
+    flags: impl Iterator<Item = &'a str>,
+) -> BTreeMap<String, String> {
+    BTreeSet::from_iter(flags)
+        .into_iter()
+        .flat_map(|flag| state.flag_schedule_standings(environment, flag))
+        .filter_map(|standing| {
+            let wait = standing_text::schedule_wait(&standing)?;
+            Some((standing.name, wait))
+        })
+        .collect()
+}
+
+/// Says in each step's title whether it waits. That changes with time, so no stored review has it.
+pub fn add_waits(timeline: &mut [TimelineStep], state: &State, environment: &str) {
+    let flags = timeline.iter().map(|step| step.flag.as_str());
+    let waits = waits(state, environment, flags);
+    for step in timeline {
+        if let Some(wait) = waits.get(&step.schedule) {
+            step.title = format!("{}; {wait}", step.title);
+        }
+    }
 }
 
 /// The audiences that have more of a flag under `more` than under `less`.
@@ -456,5 +486,6 @@ pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, reco
 
     note_left_out(&mut review, "timeline", &left_out);
     review.timeline = today.timeline;
+    add_waits(&mut review.timeline, state, environment);
     change.review = Some(review);
 }

@@ -8,6 +8,7 @@ use featureops_proto::v1::{TokenDependent, token_dependent};
 use featureops_state::State;
 use featureops_state::consequences::{Dependent, Finding, Kind, Mover, NameKind, USAGE_DAYS};
 use featureops_state::standing::{Barrier, Progress, Reason, Standing, Subject};
+use featureops_state::traffic::Hold;
 use featureops_text::format::{key_of, plural};
 use featureops_text::internal::consequences::{unknown_environment, with_nearest};
 use featureops_text::internal::{dependents, hints};
@@ -343,7 +344,8 @@ pub fn hint(finding: &Finding) -> String {
 fn has_hint(standing: &Standing, reason: &Reason) -> bool {
     match (standing.subject, reason) {
         // A review or a dry run cannot know a new schedule's id, and the answer to a kill switch says how to resume.
-        (Subject::Schedule, _) | (_, Reason::Tripped | Reason::CutShort { .. }) => false,
+        (Subject::Schedule, _) | (_, Reason::CutShort { .. }) => false,
+        _ if reason.hold() == Some(Hold::KillSwitch) => false,
 
         // A campaign can be resumed only after it has paused itself, which the inbox then shows.
         (_, Reason::Interrupted { .. }) => false,

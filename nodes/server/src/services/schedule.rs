@@ -13,7 +13,7 @@ use featureops_core::sent::{Sent, sent};
 use featureops_core::targeting::timeline::{LACKS_RIGHTS, Timeline};
 use featureops_core::{Write, refusal};
 use featureops_proto::log::{self, Refusal, entry, reply};
-use featureops_proto::v1::schedule::Action;
+use featureops_proto::v1::schedule::{Action, State as Phase};
 use featureops_proto::v1::{
     CancelScheduleRequest, CreateScheduleRequest, Flag, GetScheduleRequest, ListSchedulesRequest,
     ListSchedulesResponse, Principal, Schedule,
@@ -24,11 +24,31 @@ use featureops_state::State;
 use prost::Message as _;
 use tonic::{Request, Response, Status};
 
-use crate::changes::timeline::{BEFORE_STEPS, describe};
+use crate::changes::timeline::{BEFORE_STEPS, add_waits, describe, waits};
 use crate::services::{get, written};
 
 /// The service.
 pub struct Schedules(pub Arc<Host>);
+
+/// Says of each pending schedule that it will fail for lack of rights, or else why it waits.
+fn add_reasons(schedules: &mut [Schedule], state: &State, environment: &str) {
+    let pending = schedules
+        .iter()
+        .filter(|schedule| schedule.state() == Phase::Pending);
+    let mut waits = waits(
+        state,
+        environment,
+        pending.map(|schedule| schedule.flag.as_str()),
+    );
+
+    for schedule in schedules {
+        if state.schedule_lacks_rights(&schedule.name) {
+            schedule.reason = format!("it will fail, because {LACKS_RIGHTS}");
+        } else if let Some(wait) = waits.remove(&schedule.name) {
+            schedule.reason = wait;
+        }
+    }
+}
 
 #[tonic::async_trait]
 impl ScheduleService for Schedules {
@@ -135,13 +155,9 @@ impl ScheduleService for Schedules {
             id_of(&schedule.name, Collection::Schedules).to_owned()
         });
         schedules.retain(|schedule| super::sees(&extensions, &schedule.flag));
-        self.0.replica.read(|state| {
-            for schedule in &mut schedules {
-                if state.schedule_lacks_rights(&schedule.name) {
-                    schedule.reason = format!("it will fail, because {LACKS_RIGHTS}");
-                }
-            }
-        });
+        self.0
+            .replica
+            .read(|state| add_reasons(&mut schedules, state, environment));
 
         let mut timeline = Vec::new();
         if !(request.flag.is_empty() || schedules.is_empty()) && request.page_token.is_empty() {
@@ -157,6 +173,9 @@ impl ScheduleService for Schedules {
                 .0
                 .beside(move || describe(&Vec::from_iter(steps), BEFORE_STEPS, now_ms))
                 .await?;
+            self.0
+                .replica
+                .read(|state| add_waits(&mut timeline, state, environment));
         }
 
         Ok(Response::new(ListSchedulesResponse {

@@ -6,9 +6,6 @@
 use featureops_proto::internal::PRODUCTION;
 use featureops_proto::v1::{ChangeReview, ExperimentResult, HygieneFinding, ResultNote};
 
-/// One reason why an experiment makes no automatic decision. The command line adds how to see the guardrail.
-pub const GUARDRAIL_HOLDS: &str = "a guardrail holds the flag";
-
 const LOAD_AGAIN: &str = "Use 'featureops event load --replace', or 'featureops exposure load --replace' for exposures. \
                           --from sets the start of the period.";
 const STATE_SETTLING: &str = "A load's --settles states when rows are final.";

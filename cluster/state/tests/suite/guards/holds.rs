@@ -2,7 +2,7 @@
 
 use featureops_proto::v1::schedule::Action;
 use featureops_state::replay::levels;
-use featureops_state::standing::Reason;
+use featureops_state::standing::{Progress, Reason};
 
 use super::*;
 
@@ -382,12 +382,22 @@ fn a_stage_that_a_pause_holds_past_its_time_waits_for_a_person() {
     done(hold_or_release(&mut driver, false));
     let reasons = |driver: &Driver| {
         let mut standings = driver.state.flag_standings("production", "checkout");
-        standings.remove(0).reasons
+        let standing = standings.remove(0);
+        (
+            Vec::from_iter(standing.reasons.iter().map(Reason::code)),
+            standing.progress(),
+        )
     };
 
-    assert_eq!(reasons(&driver), [Reason::GuardrailPause]);
+    assert_eq!(
+        reasons(&driver),
+        (vec!["guardrail_pause"], Progress::Delayed)
+    );
     pass(&mut driver, 11);
-    assert_eq!(reasons(&driver), [Reason::HeldByGuardrail]);
+    assert_eq!(
+        reasons(&driver),
+        (vec!["held_by_guardrail"], Progress::Waits)
+    );
 }
 
 #[test]
@@ -451,7 +461,8 @@ fn only_an_edit_of_the_guarded_share_ends_a_reduction() {
         edit(&mut driver, crate::driver::human("ana"), change);
         assert_eq!(plan(&driver).progress, before);
         let standings = driver.state.flag_standings("production", "checkout");
-        assert_eq!(standings[0].reasons, [Reason::Reduced]);
+        let codes = Vec::from_iter(standings[0].reasons.iter().map(Reason::code));
+        assert_eq!(codes, ["reduced"]);
 
         edit(&mut driver, crate::driver::human("ana"), |flag| {
             flag.rules.last_mut().unwrap().serve = Some(Serve::Variant("on".into()));

@@ -158,6 +158,9 @@ pub async fn button(cx: &Context, flag: &v1::Flag) -> Result<Html> {
                 " first."
             }
         }
+        @if flag.rules.iter().any(|rule| matches!(rule.serve, Some(v1::rule::Serve::Ramp(_)))) {
+            p { "A timed ramp that gives a variant to more users waits until then." }
+        }
         @if flag.rollout_basis_points.is_some() {
             p { "Its rollout waits until then, and starts again from the first stage." }
         }

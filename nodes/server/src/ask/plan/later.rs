@@ -1,7 +1,7 @@
 //! A plan's scheduled changes: what they write, and which of them a later plan overtakes.
 //!
 //! A plan for another audience keeps them. An end or a scheduled switch-off also outlasts a kill and a switch-off. A stage
-//! fails when it comes due if its rule was edited in another way, an earlier stage did not run, or the flag is killed.
+//! fails when it comes due if its rule was edited in another way, or an earlier stage did not run.
 
 use std::collections::BTreeSet;
 

@@ -26,3 +26,4 @@ mod standing;
 mod surroundings;
 mod three_nodes;
 mod vanished;
+mod waiting;
