@@ -182,7 +182,7 @@ async fn list(session: &Session, args: ListArgs) -> Result<(), Failure> {
     let filters = v1::ListAuditRequest {
         flag: args.flag.unwrap_or_default(),
         resource: args.search.unwrap_or_default(),
-        principal: featureops_proto::internal::person::id_of(&args.by.unwrap_or_default()),
+        principal: args.by.unwrap_or_default(),
         start_time: args.since.map(Time::timestamp),
         end_time: args.until.map(Time::timestamp),
         actions: args.action,

@@ -1,6 +1,7 @@
 //! `team list|set|assign|delete`.
 
 use clap::{Args, Subcommand};
+use featureops_proto::internal::person::stored_id;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page};
@@ -149,10 +150,14 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         ..held.unwrap_or_default()
     };
 
+    let is_among = |people: &[String], person: &str| {
+        let id = stored_id(person);
+        people.iter().any(|other| stored_id(other) == id)
+    };
     if let Some(unknown) = args
         .remove
         .iter()
-        .find(|person| !team.members.contains(person) && !team.reviewers.contains(person))
+        .find(|person| !is_among(&team.members, person) && !is_among(&team.reviewers, person))
     {
         return Err(Failure::usage(format!(
             "{unknown} is not in the team {}; see 'featureops team list'",
@@ -164,10 +169,9 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         (&mut team.members, args.member),
         (&mut team.reviewers, args.reviewer),
     ] {
-        all.retain(|person| !args.remove.contains(person));
+        all.retain(|person| !is_among(&args.remove, person));
         all.extend(added);
         all.sort();
-        all.dedup();
     }
 
     team.require_reviewer = args.require_reviewer.unwrap_or(team.require_reviewer);

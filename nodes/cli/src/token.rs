@@ -256,15 +256,6 @@ fn name_of(id: &str) -> String {
     }
 }
 
-/// A person's address is stored in lower case, as the console does.
-fn person_id(name: String) -> String {
-    if name.contains('@') {
-        featureops_proto::internal::person::id_of(&name.to_ascii_lowercase())
-    } else {
-        name
-    }
-}
-
 fn id_of(token: &v1::Token) -> &str {
     token.name.strip_prefix("tokens/").unwrap_or(&token.name)
 }
@@ -412,7 +403,7 @@ async fn create(session: &Session, args: CreateArgs, chosen: &[String]) -> Resul
 /// The token's name. A secret is looked up by its public key id and is not sent.
 async fn resolve(session: &Session, name_or_secret: String) -> Result<String, Failure> {
     let Some(key_id) = featureops_text::secret::key_id(&name_or_secret) else {
-        return Ok(person_id(name_or_secret));
+        return Ok(name_or_secret);
     };
     let token = all_tokens(session).await?.tokens.into_iter().find(|token| {
         token.key_id == key_id

@@ -510,7 +510,7 @@ impl<'a> Check<'a> {
 
         // An invited person's token has a colon in place of the address's @.
         for address in new.iter().filter(|name| name.contains('@')) {
-            let id = featureops_proto::internal::person::id_of(address);
+            let id = featureops_proto::internal::person::stored_id(address);
             if known.iter().any(|held| held.eq_ignore_ascii_case(&id)) {
                 known.insert(address.clone());
             }

@@ -9,7 +9,18 @@ const PROVIDER_KINDS: [&str; 2] = ["sso", "sso-id"];
 /// Leaves room for the kind and a fingerprint in an id's 128 bytes.
 const READABLE_BYTES_MAX: usize = 80;
 
-/// The id for an address. Any other name is returned as it is.
+/// The stored id for a name as someone gave it: an address in any case, or an id. Every entry point asks this.
+#[must_use]
+pub fn stored_id(given: &str) -> String {
+    let given = given.trim();
+    if given.contains('@') {
+        id_of(&given.to_ascii_lowercase())
+    } else {
+        given.to_owned()
+    }
+}
+
+/// The id for an address, in the address's case. Any other name is returned as it is.
 #[must_use]
 pub fn id_of(name: &str) -> String {
     if !name.contains('@') {
@@ -83,6 +94,14 @@ pub fn is_same(one: &str, other: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn both_spellings_have_one_stored_id() {
+        for given in [" O'Neil@Example.com", "o:apos:neil:example.com"] {
+            assert_eq!(stored_id(given), "o:apos:neil:example.com");
+        }
+        assert_eq!(stored_id("Deploy"), "Deploy");
+    }
 
     #[test]
     fn each_address_has_its_own_id_and_one_twin_from_single_sign_on() {

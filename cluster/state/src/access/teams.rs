@@ -42,15 +42,12 @@ fn has_address(id: &str, address: &str) -> bool {
         || (address.contains(['\'', '+']) && id == person::provider_id(&address, true, fingerprint))
 }
 
-/// Whether a team's member or reviewer is the token with this id, by its name or its address.
-pub(crate) fn stands_for(name: &str, id: &str) -> bool {
-    if name.starts_with(GROUP) {
-        return false;
+/// A token by its name alone, without the groups that it has.
+pub(crate) fn by_name(id: &str) -> Principal {
+    Principal {
+        id: id.to_owned(),
+        ..Principal::default()
     }
-    if name.contains('@') {
-        return has_address(id, name);
-    }
-    name == id
 }
 
 impl Resource for Team {
@@ -256,22 +253,39 @@ fn sufficient_roles(command: &C, resource: &str, feature_level: u32) -> &'static
 }
 
 impl State {
-    fn token_of(&self, who: &Principal) -> Option<&Token> {
+    pub(super) fn token_of(&self, who: &Principal) -> Option<&Token> {
         if !who.verified {
             return None;
         }
         self.tokens.get(&who.id)?.definition.as_ref()
     }
 
-    /// Whether a member's name stands for someone. An address is that of a person whom the console or single sign-on let in.
+    /// Whether a name in a team stands for someone. Nothing else decides who is a member or a reviewer.
+    ///
+    /// An address, in either spelling, is that of a person whom the console or single sign-on let in.
     #[must_use]
     pub fn is_named(&self, who: &Principal, name: &str) -> bool {
-        match name.strip_prefix(GROUP) {
-            Some(group) => self
+        if let Some(group) = name.strip_prefix(GROUP) {
+            let mut groups = self
                 .token_of(who)
-                .is_some_and(|token| token.groups.iter().any(|token_group| token_group == group)),
-            None => stands_for(name, &who.id),
+                .into_iter()
+                .flat_map(|token| &token.groups);
+            return groups.any(|token_group| token_group == group);
         }
+        if name.contains('@') {
+            return has_address(&who.id, name);
+        }
+        if name == who.id {
+            return true;
+        }
+
+        // A token such as `ci:deploy` has a colon too, but no domain.
+        let has_domain = name
+            .rsplit_once(':')
+            .is_some_and(|(_, domain)| domain.contains('.'));
+        has_domain
+            && !self.is_below_current_level()
+            && person::address_of(name).is_some_and(|address| has_address(&who.id, &address))
     }
 
     /// The ids of someone's teams, in order.
@@ -292,14 +306,19 @@ impl State {
     /// The ids of the teams that list a token itself, and not only one of its groups.
     #[must_use]
     pub fn teams_listing(&self, id: &str) -> Vec<String> {
-        let lists = |team: &Team| {
-            let mut names = team.members.iter().chain(&team.reviewers);
-            names.any(|name| stands_for(name, id))
-        };
-        self.stored_in::<Team>(CLUSTER, "")
-            .filter(|stored_team| lists(&stored_team.value))
-            .map(|stored_team| stored_team.id)
-            .collect()
+        self.teams_of(&by_name(id))
+    }
+
+    /// Whether someone may ask a flag's team for what they may not do alone, because they are in that team.
+    pub(crate) fn may_ask_own_team(&self, who: &Principal, flag: &Key) -> bool {
+        if self.is_below_current_level() {
+            return self.may(who, Role::Member, flag);
+        }
+
+        let takes_part = self.may(who, Role::Edit, flag)
+            || self.may(who, Role::Member, flag)
+            || self.may_request(who, flag);
+        takes_part && self.is_owned_by(&self.teams_of(who), &flag.1)
     }
 
     pub(crate) fn reviews_for(&self, who: &Principal, team: &str) -> bool {

@@ -634,7 +634,7 @@ impl State {
             (role == Role::Edit
                 && request.needs_approval
                 && self.may_request(&author.principal, flag))
-                || (step.rests_on_approval && self.may(&author.principal, Role::Member, flag))
+                || (step.rests_on_approval && self.may_ask_own_team(&author.principal, flag))
         };
 
         if !step

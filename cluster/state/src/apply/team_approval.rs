@@ -76,15 +76,17 @@ impl State {
     /// Whether someone lacks the right to a command, but may ask the affected teams for it.
     #[must_use]
     pub fn may_only_request(&self, who: &Principal, command: &Command) -> bool {
-        if self.feature_level() < INTENT_LEVEL || !self.is_limited_in(who, command) {
+        let is_limited = self.is_limited_in(who, command);
+        if self.feature_level() < INTENT_LEVEL || (!is_limited && self.is_below_current_level()) {
             return false;
         }
+
         match command {
             Command::ResumeFlag(resume) => {
                 let flag = key(part(&resume.name, 1), part(&resume.name, 3));
-                self.may(who, Role::Member, &flag) && !self.may(who, Role::Operate, &flag)
+                !self.may(who, Role::Operate, &flag) && self.may_ask_own_team(who, &flag)
             }
-            Command::SetSegment(_) | Command::UpdateSegmentUnits(_) => {
+            Command::SetSegment(_) | Command::UpdateSegmentUnits(_) if is_limited => {
                 let teams = self.teams_of(who);
                 !teams.is_empty()
                     && self

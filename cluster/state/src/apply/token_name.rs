@@ -15,7 +15,7 @@ use prost::Message as _;
 
 use super::Context;
 use crate::State;
-use crate::access::teams::{GROUP, stands_for};
+use crate::access::teams::{GROUP, by_name};
 use crate::state::{Key, key};
 use crate::store::{CLUSTER, Resource as _};
 
@@ -96,6 +96,7 @@ impl State {
     fn team_without(&self, ctx: &Context, team: &str, id: &str) -> Option<StoredRecord> {
         let stored = self.store.get(Team::COLLECTION, &key(CLUSTER, team))?;
         let before = self.stored::<Team>(CLUSTER, team)?.value;
+        let stands_for = |name: &str, id: &str| self.is_named(&by_name(id), name);
         let stays = |name: &String| {
             !stands_for(name, id) || self.tokens.keys().any(|other| stands_for(name, other))
         };

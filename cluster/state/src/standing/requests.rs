@@ -123,7 +123,7 @@ impl State {
         step.roles().any(|role| {
             self.may(&author, role, &flag)
                 || (role == Role::Edit && self.may_request(&author, &flag))
-                || (step.rests_on_approval && self.may(&author, Role::Member, &flag))
+                || (step.rests_on_approval && self.may_ask_own_team(&author, &flag))
         })
     }
 }

@@ -59,7 +59,7 @@ pub async fn run(session: &Session, args: InviteArgs, chosen: &[String]) -> Resu
     let seconds = args.valid.map_or(0, |span| span.as_secs());
     let request = v1::InvitePersonRequest {
         token: Some(v1::Token {
-            name: name_of(&super::person_id(args.person.clone())),
+            name: name_of(&args.person),
             ..rights
         }),
         valid_seconds: seconds.try_into().unwrap_or(u32::MAX),

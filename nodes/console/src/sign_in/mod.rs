@@ -56,7 +56,7 @@ pub async fn serve(console: &Console, cx: &Context, jar: &mut Jar<'_>) -> Result
 
 /// The id of the token for a typed name. An id cannot hold a space.
 pub fn token_id(name: &str) -> String {
-    person::id_of(name.trim()).replace([' ', '+'], "-")
+    person::stored_id(name).replace([' ', '+'], "-")
 }
 
 /// The id for the name in a form's field, if a new token can have it.

@@ -4,6 +4,7 @@
 
 use featureops_language::request::{Event, Step};
 use featureops_language::{FlagState, Intent};
+use featureops_proto::internal::person::stored_id;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::v1::{Flag, FlagVersionRecord, Principal};
 use featureops_text::format::key_of;
@@ -40,7 +41,7 @@ pub fn is_by(caller: &Caller, step: &Step, principal: Option<&Principal>) -> boo
             let teams = caller.host.replica.read(|state| state.teams_of(principal));
             teams.iter().any(|team| team.to_lowercase() == name)
         }
-        _ => principal.id.to_lowercase().contains(&name),
+        _ => principal.id.to_lowercase().contains(&stored_id(&name)),
     })
 }
 

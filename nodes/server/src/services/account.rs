@@ -76,10 +76,6 @@ fn console_call<T>(request: &Request<T>) -> Result<ConsoleCall, Status> {
     })
 }
 
-fn person_id(typed: &str) -> String {
-    person::id_of(typed.trim())
-}
-
 fn logged(made: &secret::Made) -> Option<change::Secret> {
     Some(change::Secret {
         hash: made.hash.clone(),
@@ -158,7 +154,7 @@ impl Accounts {
         request: v1::SignInRequest,
         session: &secret::Made,
     ) -> Result<Checked, Status> {
-        let id = person_id(&request.person);
+        let id = person::stored_id(&request.person);
         let attempt = Attempt::new(&id, call.client);
         let monotonic_ms = self.host.clock.monotonic_ms();
         let charged = self.attempts.lock().charge(attempt, monotonic_ms);
@@ -248,7 +244,7 @@ impl Accounts {
         if !self.may_create_first(call) {
             return Err(first_account_refused());
         }
-        let person = person_id(&request.person).to_ascii_lowercase();
+        let person = person::stored_id(&request.person).to_ascii_lowercase();
         if featureops_proto::check_id(&person).is_err()
             || featureops_text::secret::key_id(&person).is_some()
         {
@@ -323,9 +319,9 @@ impl AccountService for Accounts {
         request: Request<v1::InvitePersonRequest>,
     ) -> Reply<v1::InvitePersonResponse> {
         let (from, request) = sent(request);
-        let token = definition::token(required(request.token, "token")?);
+        let mut token = definition::token(required(request.token, "token")?);
+        let id = id_of(&mut token.name)?;
         let name = token.name.clone();
-        let id = id_of(&name)?.to_owned();
 
         let (change, link) = if request.cancel {
             if !token.roles.is_empty() || request.valid_seconds != 0 {

@@ -9,6 +9,7 @@ use featureops_core::page::Page;
 use featureops_core::refusal;
 use featureops_core::request::Reply;
 use featureops_proto::internal::audit::{AuditAction, has_action_and_environment, names_action};
+use featureops_proto::internal::person::stored_id;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::{AuditRecord, ListAuditRequest, ListAuditResponse};
 use featureops_serving::host::Host;
@@ -109,7 +110,7 @@ fn matching(
             || record.resource.ends_with(&of_flag)
     };
 
-    let person = request.principal.to_lowercase();
+    let person = stored_id(&request.principal).to_lowercase();
     let has_person = |record: &AuditRecord| {
         let id = record
             .principal

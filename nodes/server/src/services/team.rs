@@ -7,6 +7,7 @@ use featureops_api::rpc::team_service_server::TeamService;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
+use featureops_proto::internal::person::stored_id;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{AssignTeam, Done};
 use featureops_proto::v1::{self, Team};
@@ -30,6 +31,15 @@ fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Status> {
     }
 }
 
+/// Lists each person once, in the spelling that comes first. Whoever then takes that name off the list removes the person.
+fn without_repeats(mut team: Team) -> Team {
+    for people in [&mut team.members, &mut team.reviewers] {
+        let mut ids = BTreeSet::new();
+        people.retain(|person| ids.insert(stored_id(person)));
+    }
+    team
+}
+
 /// With their output fields.
 fn teams(state: &State) -> Vec<Team> {
     let environments = state.environments();
@@ -50,7 +60,7 @@ fn teams(state: &State) -> Vec<Team> {
             name: record_name::<Team>(CLUSTER, &id),
             etag,
             flags,
-            ..value
+            ..without_repeats(value)
         }
     };
 
@@ -82,7 +92,7 @@ impl TeamService for Teams {
         let team = Team {
             etag: String::new(),
             flags: 0,
-            ..required(team, "team")?
+            ..without_repeats(required(team, "team")?)
         };
 
         let command = put_record(CLUSTER, id_of(&team.name, "team.name")?, &team, &etag);

@@ -11,6 +11,7 @@ use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
+use featureops_proto::internal::person::stored_id;
 use featureops_proto::internal::roles;
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::token::Role;
@@ -29,7 +30,8 @@ use super::uses;
 /// The service.
 pub struct Tokens(pub Arc<Host>);
 
-pub(super) fn id_of(name: &str) -> Result<&str, Status> {
+/// The id in a token's name, which may hold an address. The name is changed to its stored spelling.
+pub(super) fn id_of(name: &mut String) -> Result<String, Status> {
     // Names are written to the log and the audit trail, even when the command is rejected.
     if featureops_text::secret::key_id(name).is_some() {
         return Err(
@@ -37,9 +39,16 @@ pub(super) fn id_of(name: &str) -> Result<&str, Status> {
                 .hint("see 'featureops token list'"),
         );
     }
-    name.strip_prefix("tokens/")
+
+    let id = name
+        .strip_prefix("tokens/")
+        .map(stored_id)
         .filter(|id| !id.is_empty())
-        .ok_or_else(|| refusal::invalid("name", name, "is not of the form tokens/{token}"))
+        .ok_or_else(|| {
+            refusal::invalid("name", name.as_str(), "is not of the form tokens/{token}")
+        })?;
+    *name = format!("tokens/{id}");
+    Ok(id)
 }
 
 /// The key ids of all secrets of a token that work.
@@ -97,7 +106,7 @@ impl TokenService for Tokens {
         if token.roles.contains(&Role::Browser.into()) && !request.sees_all_flags {
             token.client_flags_only = true;
         }
-        let id = id_of(&token.name)?.to_owned();
+        let id = id_of(&mut token.name)?;
         let made = new_secret(&self.0)?;
         let command = entry::Command::CreateToken(log::CreateToken {
             token: Some(token),
@@ -126,8 +135,8 @@ impl TokenService for Tokens {
 
     async fn update_token(&self, request: Request<UpdateTokenRequest>) -> Reply<Token> {
         let (from, request) = sent(request);
-        let token = definition(required(request.token, "token")?);
-        let id = id_of(&token.name)?.to_owned();
+        let mut token = definition(required(request.token, "token")?);
+        let id = id_of(&mut token.name)?;
         let before = self.0.replica.read(|state| state.token(&id));
         let widened = before.and_then(|before| widened(&before, &token));
         foresee(widened);
@@ -148,8 +157,8 @@ impl TokenService for Tokens {
         &self,
         request: Request<RotateTokenRequest>,
     ) -> Reply<RotateTokenResponse> {
-        let (from, request) = sent(request);
-        let id = id_of(&request.name)?.to_owned();
+        let (from, mut request) = sent(request);
+        let id = id_of(&mut request.name)?;
         let made = new_secret(&self.0)?;
         let command = entry::Command::CreateToken(log::CreateToken {
             token: Some(Token {
@@ -174,9 +183,9 @@ impl TokenService for Tokens {
     }
 
     async fn get_token(&self, request: Request<GetTokenRequest>) -> Reply<Token> {
-        let request = request.into_inner();
-        let id = id_of(&request.name)?;
-        let token = self.0.replica.read(|state| with_dependents(state, id));
+        let mut request = request.into_inner();
+        let id = id_of(&mut request.name)?;
+        let token = self.0.replica.read(|state| with_dependents(state, &id));
         let token = token.ok_or_else(|| refusal::not_found("name", &request.name))?;
         Ok(Response::new(self.used(token).await))
     }
@@ -202,8 +211,8 @@ impl TokenService for Tokens {
         &self,
         request: Request<RevokeTokenRequest>,
     ) -> Reply<RevokeTokenResponse> {
-        let (from, request) = sent(request);
-        let id = id_of(&request.name)?.to_owned();
+        let (from, mut request) = sent(request);
+        let id = id_of(&mut request.name)?;
         let token = self.0.replica.read(|state| state.token(&id));
         let key_ids = token.as_ref().map(key_ids).unwrap_or_default();
         let teams = self.0.replica.read(|state| state.teams_listing(&id));

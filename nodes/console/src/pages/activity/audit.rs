@@ -3,7 +3,6 @@
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::names as resource_names;
-use featureops_proto::internal::person;
 use featureops_proto::internal::units::DAY_SECONDS;
 
 use crate::pages::decisions;
@@ -56,7 +55,7 @@ pub async fn list(cx: &Context) -> Result<Html> {
 
     let request = v1::ListAuditRequest {
         resource: cx.form.text("q"),
-        principal: person::id_of(&cx.form.text("person")),
+        principal: cx.form.text("person"),
         actions: Vec::from_iter(cx.form.text("kind").split_whitespace().map(str::to_owned)),
         environment: cx.form.text("in"),
         start_time: bound("from", 0)?,

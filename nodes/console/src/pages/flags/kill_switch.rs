@@ -84,9 +84,8 @@ pub fn undo_button(cx: &Context, flag: &v1::Flag, style: &str) -> Html {
 
 fn undo_dialog(cx: &Context, flag: &v1::Flag, style: &str, warnings: Option<Vec<String>>) -> Html {
     let may_only_request = !cx.may(Role::Operate)
-        && cx.may(Role::Member)
         && cx.may_request(&cx.environment)
-        && cx.may_change(&flag.team);
+        && cx.caller.teams.contains(&flag.team);
     let label = match (is_on(flag), may_only_request) {
         (true, false) => "Undo kill switch",
         (true, true) => "Request to undo kill switch",
