@@ -17,6 +17,7 @@ const STATISTICS: Names = &["statrs", "linfa", "libm", "ndarray", "rand", "rand_
 /// A name, the folders of its crates, and what they must not list as a dependency. The lowest layer comes first.
 const LAYERS: &[(&str, Names, &[Names])] = &[
     ("messages", &["proto", "tests/kit"], &[IO, STATISTICS]),
+    ("rules", &["cluster/rules"], &[IO, STATISTICS]),
     ("state machine", &["cluster/state"], &[IO, STATISTICS]),
     ("consensus", &["cluster"], &[&["ractor"], STATISTICS]),
     (

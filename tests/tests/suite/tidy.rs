@@ -77,6 +77,7 @@ fn pure_crates_have_no_async_io_or_random_dependencies() {
 
     for package in [
         "featureops-proto",
+        "featureops-rules",
         "featureops-state",
         "featureops-decision",
         "featureops-evaluation",
@@ -220,10 +221,11 @@ fn no_rust_code_has_a_form_that_is_hard_to_read() {
 
 #[test]
 fn no_filter_ignores_its_argument_in_the_code_that_decides() {
-    const CRATES: [&str; 5] = [
+    const CRATES: [&str; 6] = [
         "actors/decision",
         "actors/detection",
         "actors/guard",
+        "cluster/rules",
         "cluster/state",
         "nodes/evaluation",
     ];
@@ -352,6 +354,7 @@ fn every_readme_lists_what_is_deliberately_absent() {
     for folder in [
         "proto",
         "cluster",
+        "cluster/rules",
         "cluster/state",
         "actors",
         "actors/decision",

@@ -168,7 +168,7 @@ fn negates(one: &Condition, other: &Condition) -> bool {
     let to = other.operator();
     one.attribute == other.attribute
         && (pair(from, to) || pair(to, from))
-        && shadow::same_values(&one.values, &other.values)
+        && featureops_rules::conditions::same_values(&one.values, &other.values)
 }
 
 /// `a`, `a and b`, `a, b and c`.
