@@ -33,6 +33,7 @@ mod feature_levels;
 mod golden;
 mod guards;
 mod held;
+mod hold_table;
 mod holdouts;
 mod identity;
 mod joining;

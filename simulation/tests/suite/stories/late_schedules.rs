@@ -44,17 +44,19 @@ fn a_change_whose_end_passed_while_the_node_was_down_never_starts() {
 }
 
 #[test]
-fn a_switch_off_that_lies_within_a_freeze_is_announced_to_fail_and_never_starts() {
+fn a_switch_off_runs_in_a_freeze_and_its_end_waits() {
     Story::play(1, |story| {
         let operator = story.operator();
         create_turned_on(&operator, "search");
         operator.run("flag off search --at +1h --until +2h");
-        let frozen = operator.attempt("freeze add --for 4h --reason Holidays");
-        assert_says(&frozen.stderr, "will fail");
+        operator.run("freeze add --for 4h --reason Holidays");
 
-        story.skip(4 * HOUR + MINUTE);
+        story.skip(HOUR + MINUTE);
+        assert_eq!(users_with(&operator, "search", USERS), 0);
+        story.skip(2 * HOUR);
+        assert_eq!(users_with(&operator, "search", USERS), 0);
+        story.skip(HOUR);
         assert_eq!(users_with(&operator, "search", USERS), USERS);
-        assert_says(&inbox_of(&operator)[0].detail, "before its end");
     });
 }
 

@@ -15,6 +15,7 @@ mod growth;
 mod harness;
 mod history;
 mod history_volume;
+mod hold_ends;
 mod identities;
 mod inputs;
 mod late_schedules;

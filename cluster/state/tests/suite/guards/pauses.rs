@@ -575,3 +575,49 @@ fn a_scheduled_cut_leaves_the_pause_on() {
         assert!(!is_paused(&driver), "{level}");
     }
 }
+
+#[test]
+fn the_state_machine_refuses_a_scheduled_increase_under_the_kill_switch() {
+    for (basis_points, is_refused) in [(8_000, true), (500, false)] {
+        let mut driver = Driver::at_level(featureops_state::FEATURE_LEVEL);
+        driver.done(set(flag_at("checkout", 1_500)));
+        schedule_rules(&mut driver, vec![rule("all", split(basis_points))]);
+        driver.done(Command::TripFlag(log::TripFlag {
+            name: FLAG.into(),
+            reason: "Refunds fail".into(),
+            ..Default::default()
+        }));
+        driver.tick(2_000);
+        assert_eq!(driver.state.due_schedules(10).is_empty(), is_refused);
+
+        let execution = log::ExecuteSchedule {
+            name: "environments/production/schedules/rules".into(),
+            flag: Some(flag_at("checkout", basis_points)),
+            ..Default::default()
+        };
+        let reply = driver.command_as(system(), Command::ExecuteSchedule(execution));
+        if is_refused {
+            assert_eq!(refusal(reply).code, "TRIPPED");
+        } else {
+            assert!(done(reply).took_effect);
+        }
+    }
+}
+
+#[test]
+fn a_proposed_undo_outlasts_an_agents_cancellation_as_a_kill_switch() {
+    let mut driver = rolling_out(featureops_state::FEATURE_LEVEL);
+    let (stamp, mut decision) = proposal(&driver, GuardAction::Rollback, 0);
+    let guard = decision.guard.as_mut().unwrap();
+    guard.undo = true;
+    guard.needs_approval = true;
+    let name = done(driver.submit(stamp, decision)).decision;
+
+    done(driver.command_as(agent(), change_rollout(RolloutAction::Cancel)));
+    let widened = driver.command_as(agent(), set(flag_at("checkout", 9_000)));
+    assert_eq!(refusal(widened).code, "NOT_PERMITTED");
+
+    driver.done(resolve(&name, Resolution::Approve));
+    let flag = driver.state.flag("production", "checkout").unwrap();
+    assert!(flag.trip.is_some());
+}

@@ -360,7 +360,7 @@ fn the_autopilot_promises_only_what_the_environment_allows() {
 }
 
 #[test]
-fn the_autopilot_only_proposes_its_winner_while_a_rollback_waits_or_the_flag_is_off() {
+fn the_autopilot_ships_no_winner_while_a_rollback_waits_or_the_flag_is_off() {
     const SWITCH_OFF: Step = Step::Command("flag set f --update --disabled");
     let alarm = [
         Step::Command("autonomy set f --protection recommend"),
@@ -374,25 +374,30 @@ fn the_autopilot_only_proposes_its_winner_while_a_rollback_waits_or_the_flag_is_
     ]
     .concat();
 
-    for (doubt, has_winner) in [
-        (&alarm[..], true),
-        (&late_switch[..], true),
-        (&[SWITCH_OFF][..], false),
-    ] {
+    for doubt in [&alarm[..], &late_switch[..], &[SWITCH_OFF][..]] {
         play(
             design(Policy::Autopilot, "15m"),
             &[HEALTHY, HEALTHY],
             |shop| {
                 take(shop, doubt);
                 take(shop, &[Step::Wait; 4]);
-                let waits = |action| {
+                let proposal = |action| {
                     let mut decisions = shop.decisions.iter();
                     decisions
-                        .any(|made| made.action() == action && made.status() == Status::Proposed)
+                        .find(|made| made.action() == action && made.status() == Status::Proposed)
+                        .map(|made| made.name.clone())
                 };
                 assert_eq!(shop.flag.default_variant(), "a", "{}", shop.transcript);
-                assert_eq!(waits(Action::Promote), has_winner, "{}", shop.transcript);
-                assert_eq!(waits(Action::Trip), !shop.flag.disabled);
+                assert_eq!(proposal(Action::Promote), None, "{}", shop.transcript);
+                let rollback = proposal(Action::Trip);
+                assert_eq!(rollback.is_some(), !shop.flag.disabled);
+
+                if let Some(name) = rollback {
+                    let reject = format!("decision reject {}", key_of(&name)).leak();
+                    take(shop, &[Step::Command(reject), Step::Wait]);
+                    take(shop, &[[HEALTHY, Step::Wait]; 3].concat());
+                    assert_eq!(shop.flag.default_variant(), "c", "{}", shop.transcript);
+                }
             },
         );
     }

@@ -267,7 +267,7 @@ fn a_scheduled_launch_waits_for_the_answer_to_an_alarm() {
 }
 
 #[test]
-fn a_bandit_only_proposes_more_traffic_while_a_rollback_waits() {
+fn a_bandit_gives_no_more_traffic_while_a_rollback_waits() {
     play(|story, operator| {
         operator.run(&format!(
             "{DRAFT} --new-arm-cap 90% --cool-down 1s --min-duration 0s"
@@ -287,10 +287,13 @@ fn a_bandit_only_proposes_more_traffic_while_a_rollback_waits() {
         let file = story.file("outcomes.csv", &outcomes);
         operator.run(&format!("outcome send --file {file}"));
 
-        story.wait_until(5 * MINUTE, || {
-            operator.run("decision list").contains("reallocate")
-        });
-        assert_says(&operator.run("experiment list"), "a 50%, b 50%");
+        let is_even = || operator.run("experiment list").contains("a 50%, b 50%");
+        story.wait(2 * MINUTE);
+        assert!(is_even());
+        assert!(!operator.run("decision list").contains("reallocate"));
+
+        operator.run("decision reject 1");
+        story.wait_until(5 * MINUTE, || !is_even());
     });
 }
 
@@ -321,7 +324,9 @@ fn a_proposed_rollback_outlasts_an_agents_edit() {
     play(|_, operator| {
         operator.run("flag on f --variant b --share 40%");
         propose_rollback(operator);
-        operator.run("--principal agent:bot flag on f --variant b --share 90%");
+        let wider = operator.attempt("--principal agent:bot flag on f --variant b --share 90%");
+        assert_ne!(wider.exit_code, 0);
+        operator.run("--principal agent:bot flag on f --variant b --share 20%");
         assert_colleague_can_roll_back(operator);
     });
 }
