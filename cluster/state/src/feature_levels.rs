@@ -10,6 +10,7 @@
 //!
 //! The peer protocol has a separate level. That one governs the messages between nodes, and this one the log's content.
 
+use featureops_proto::internal::flag::ramp_of;
 use featureops_proto::log::change_campaign::Change as CampaignChange;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
@@ -17,7 +18,9 @@ use featureops_proto::log::{self, RaiseLevel};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::decision::Action;
-use featureops_proto::v1::{Campaign, Decision, GuardAction, GuardDecision, GuardOwner, principal};
+use featureops_proto::v1::{
+    Campaign, Decision, Flag, GuardAction, GuardDecision, GuardOwner, principal, schedule,
+};
 use featureops_proto::{Collection, Name};
 use prost::Message as _;
 
@@ -38,10 +41,26 @@ fn protects(decision: &Decision) -> bool {
     decision.action() == Action::Trip || decision.guard.iter().any(reduces)
 }
 
+fn has_ramp_clock(flag: &Flag) -> bool {
+    let mut ramps = flag.rules.iter().filter_map(ramp_of);
+    ramps.any(|ramp| ramp.clock.is_some())
+}
+
 /// Whether a command holds something that the previous release does not know, and would drop.
 fn needs_current_level(command: &C) -> bool {
     match command {
         C::EraseUnit(erase) => !erase.key_digests.is_empty(),
+        C::CreateSchedule(create) => {
+            create
+                .schedule
+                .iter()
+                .any(|schedule| match &schedule.action {
+                    Some(schedule::Action::Change(change)) => {
+                        change.flag.iter().chain(&change.base).any(has_ramp_clock)
+                    }
+                    _ => false,
+                })
+        }
         C::SubmitChange(submit) => submit
             .record
             .iter()
@@ -49,6 +68,7 @@ fn needs_current_level(command: &C) -> bool {
             .flat_map(|request| &request.operations)
             .any(|step| match &step.request {
                 Some(Operation::UpdateExperiment(_)) => true,
+                Some(Operation::SetFlag(set)) => set.flag.iter().any(has_ramp_clock),
                 Some(Operation::PromoteFlags(promote)) => promote.keep_labels == Some(false),
                 _ => false,
             }),

@@ -92,6 +92,8 @@ pub struct State {
     pub(crate) flags: BTreeMap<Key, Arc<FlagRecord>>,
     /// Live flags by what they name. Derived from `flags`.
     pub(crate) dependents: Links<String>,
+    /// The flags that the next pass over the clocks looks at: those with a clock, and any that changed since the last pass.
+    pub(crate) clocked: BTreeSet<Key>,
     pub(crate) segments: BTreeMap<Key, Arc<SegmentRecord>>,
     /// Lists that somebody is on.
     pub(crate) segment_units: BTreeMap<Key, Units>,
@@ -242,6 +244,7 @@ impl State {
         let record = self.flags.get_mut(key)?;
         self.before
             .push(Before::Flag(key.clone(), Arc::clone(record)));
+        self.clocked.insert(key.clone());
         Some(Arc::make_mut(record))
     }
 

@@ -298,7 +298,9 @@ impl State {
             about.flags.insert(flag.1);
         }
         self.tell_dependents(ctx, &credit.description, effects);
-        self.restart_stages_behind_prerequisites(ctx);
+        if self.is_below_current_level() {
+            self.restart_stages_behind_prerequisites(ctx);
+        }
         self.tell_settings(ctx, command, &about.reason, effects);
 
         let (_, own_resource) = described(command);
@@ -365,7 +367,7 @@ impl State {
     }
 
     /// The flags of which the command in hand has made a version.
-    pub(super) fn flags_with_new_versions(&self) -> BTreeSet<Key> {
+    pub(crate) fn flags_with_new_versions(&self) -> BTreeSet<Key> {
         let changed = self.before.iter().filter_map(|before| {
             let Before::Flag(flag, earlier) = before else {
                 return None;

@@ -13,7 +13,7 @@ use crate::State;
 use crate::effect::Effect;
 use crate::experiments::allocation::BUCKETS;
 use crate::flags::Change;
-use crate::guards::rollouts::{PER_USER_LEVEL, RELEASE_LEVEL, at_share, next_stage};
+use crate::guards::rollouts::{PER_USER_LEVEL, RELEASE_LEVEL, at_share};
 use crate::state::Key;
 
 /// After the guard has reduced a rollout's traffic, the service's metrics must be normal for this many periods before
@@ -358,7 +358,7 @@ impl State {
     }
 
     /// Notes when the rollout reached a new share, because its deadline counts from then.
-    pub(super) fn note_share_reached(&mut self, now_ms: i64, flag: &Key) {
+    pub(crate) fn note_share_reached(&mut self, now_ms: i64, flag: &Key) {
         let times_watches = self.feature_level() >= PER_USER_LEVEL;
         if let Some(course) = self.course_mut(flag) {
             course.reached_ms = now_ms;
@@ -386,17 +386,6 @@ impl State {
             );
             accepted.sort_unstable();
             accepted.dedup();
-        }
-    }
-
-    /// Restarts the time for which a rollout is watched at 100%, because a guardrail saw harm or had no data during a
-    /// part of it.
-    pub(super) fn restart_watch(&mut self, now_ms: i64, flag: &Key) {
-        if let Some(rollout) = self
-            .rollout_mut(flag)
-            .filter(|rollout| rollout.course.is_some() && next_stage(rollout).is_none())
-        {
-            rollout.stage_time = Some(timestamp(now_ms));
         }
     }
 

@@ -3,6 +3,7 @@
 //! Every node runs this when a guardrail's decision reaches it through the log.
 //! The flag's autonomy level says whether the decision applies, waits for a person, or is only recorded.
 
+use featureops_proto::internal::flag::clear_clocks;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, OwnerStamp, Refusal};
@@ -10,7 +11,7 @@ use featureops_proto::v1::decision::{Action, Status};
 use featureops_proto::v1::rollout::State as RolloutState;
 use featureops_proto::v1::{
     AutonomyLevel, Decision, Flag, FlagVersionRecord, GuardAction, GuardDecision, GuardProgress,
-    GuardTurn, Inverse, Rule,
+    GuardTurn, Inverse,
 };
 use featureops_proto::{Collection, ErrorCode, Name};
 use prost::Message as _;
@@ -22,9 +23,10 @@ use crate::experiments::allocation::{BUCKETS, move_exactly};
 use crate::experiments::exclusions;
 use crate::experiments::optimizer::Cause;
 use crate::flags::Change;
-use crate::guards::{GuardPlan, ramps, shares};
-use crate::replay::levels;
+use crate::guards::{GuardPlan, shares};
+use crate::replay::{self, levels};
 use crate::state::Key;
+use crate::traffic::clocks;
 
 /// How long the guard pauses traffic increases, in telemetry periods.
 const HOLD_PERIODS: i64 = 15;
@@ -44,8 +46,7 @@ struct Step {
 /// How a decision changes the guard's pause of traffic increases.
 enum Hold {
     Unchanged,
-    /// Traffic increases are paused. The rules are those whose share was rising on a timer, and now stands still.
-    Begins(Vec<Rule>),
+    Begins,
     Ends,
     /// The decision is about a rollout. A rollout stores its own pauses, so the flag's pause does not change.
     Course,
@@ -314,19 +315,20 @@ impl State {
         let is_release = decision.guard.as_ref().is_some_and(|guard| guard.release);
         if self.releases_holds(&decision.policy) && action <= GuardAction::Hold {
             let progress = &plan.progress;
-            let mut changed = current.clone();
-            let now_ms = self.log_time_ms();
             let is_held = progress.held_ms != 0 || !progress.paused_ramps.is_empty();
             let hold = if action == GuardAction::Hold {
-                Hold::Begins(ramps::pause(&mut changed, plan.control(), now_ms))
+                Hold::Begins
             } else if is_release && is_held && progress.action() <= GuardAction::Hold {
-                changed = ramps::resumed(current, plan.control(), &progress.paused_ramps, now_ms);
                 Hold::Ends
             } else {
                 return stale(decision, "the flag has no hold that its owner may end");
             };
 
-            let definition = Some(changed).filter(|changed| changed != current);
+            let definition = if self.is_below_current_level() {
+                replay::ramps::after_decision(current, &plan, action, self.log_time_ms())
+            } else {
+                None
+            };
             return Ok((
                 plan,
                 Step {
@@ -375,14 +377,7 @@ impl State {
             if let Some(control) = weights.first_mut() {
                 *control = control.saturating_add(moved).min(BUCKETS);
             }
-            let capped = shares::capped(
-                current,
-                &decision.variant,
-                cap,
-                plan.control(),
-                self.log_time_ms(),
-            )?;
-
+            let capped = self.reduced(current, &decision.variant, cap, plan.control())?;
             Some(capped).filter(|capped| capped != current)
         };
 
@@ -395,6 +390,22 @@ impl State {
                 hold: Hold::Unchanged,
             },
         ))
+    }
+
+    /// The flag with the variant's share at most `cap`. Its ramps go on from there after the hold, unless the variant is removed.
+    fn reduced(
+        &self,
+        current: &Flag,
+        variant: &str,
+        cap: u32,
+        control: &str,
+    ) -> Result<Flag, Refusal> {
+        let now_ms = self.log_time_ms();
+        let mut reduced = shares::capped(current, variant, cap, control, now_ms)?;
+        if cap > 0 && !self.is_below_current_level() {
+            clocks::keep_reduced_ramps(current, &mut reduced, control, now_ms);
+        }
+        Ok(reduced)
     }
 
     fn take_guard_step(
@@ -411,10 +422,14 @@ impl State {
         let flag = flag.clone();
         let name = decision.name.clone();
         let variant = decision.variant.clone();
+        let has_clocks = !self.is_below_current_level();
         match step.hold {
             Hold::Course => return self.take_course(ctx, number, step.definition, effects),
-            Hold::Ends => self.restart_watch(ctx.now_ms, &flag),
-            Hold::Unchanged | Hold::Begins(_) => {}
+            Hold::Ends if !has_clocks => self.restart_watch(ctx.now_ms, &flag),
+            Hold::Begins if !has_clocks => {
+                self.store_paused_ramps(&flag, plan.control(), ctx.now_ms);
+            }
+            Hold::Unchanged | Hold::Begins | Hold::Ends => {}
         }
 
         let hold_ms = if step.action == GuardAction::Hold {
@@ -433,10 +448,9 @@ impl State {
             .max(ctx.now_ms.saturating_add(hold_ms));
         match step.hold {
             Hold::Unchanged | Hold::Course => {}
-            Hold::Begins(ramps) => {
+            Hold::Begins => {
                 progress.held_ms = ctx.now_ms;
                 progress.hold_until_ms = ctx.now_ms.saturating_add(UNTIL_RELEASED_MS);
-                super::guard_hold::keep_paused(progress, ramps);
             }
             Hold::Ends => super::guard_hold::end(progress),
         }
@@ -444,10 +458,13 @@ impl State {
         if step.action == GuardAction::StepDown {
             progress.step_down_ms.insert(variant, ctx.now_ms);
         }
-        let rules_before = match &record.definition {
+        let mut rules_before = match &record.definition {
             Some(old) if step.definition.is_some() => old.rules.clone(),
             _ => Vec::new(),
         };
+        if has_clocks {
+            clocks::stop_ramps(&mut rules_before, ctx.now_ms);
+        }
         let change = if step.definition.is_some() {
             Change::Set
         } else {
@@ -561,11 +578,15 @@ impl State {
             })
         };
 
+        let rules_of = |mut definition: Flag| {
+            clear_clocks(&mut definition.rules);
+            definition.rules
+        };
         let rules_after = history
             .newest_first()
             .skip_while(|version| version.flag_version > decision.flag_version_after)
             .find_map(|version| version.definition)
-            .map(|definition| definition.rules);
+            .map(rules_of);
         let experiment = self.named_experiment(&decision.experiment).unwrap_or(0);
         let record = self.flags.get(flag).filter(|record| {
             self.feature_level() >= levels::LASTING_GUARDS
@@ -578,7 +599,9 @@ impl State {
             .any(|guard| !guard.rules_before.is_empty());
         let has_same_shares = record
             .and_then(|record| record.definition.as_ref())
-            .is_some_and(|present| !restores_rules || rules_after.as_ref() == Some(&present.rules));
+            .is_some_and(|present| {
+                !restores_rules || rules_after == Some(rules_of(present.clone()))
+            });
 
         // An edit that leaves a guardrail's pause in place must also leave the way to end it.
         let leaves_shares = |version: &FlagVersionRecord| {

@@ -1,21 +1,26 @@
 //! The raise to the current feature level, which brings running work to today's rules. Nobody's variant changes.
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::flag::ramp_of;
 use featureops_proto::internal::rules_versions;
 use featureops_proto::log::{ExperimentRecord, UpgradeRecord};
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::upgrade_effect::Kind;
-use featureops_proto::v1::{Guard, UpgradeEffect};
-use featureops_proto::{Collection, Name, timestamp};
+use featureops_proto::v1::{Flag, Guard, UpgradeEffect};
+use featureops_proto::{Collection, Name, timestamp, unix_ms};
 
 use super::course::new_course;
 use super::{Context, flag_changed, flag_name};
 use crate::State;
 use crate::effect::Effect;
 use crate::feature_levels::FEATURE_LEVEL;
+use crate::flags::{Change, unarchived_definition};
 use crate::guards::rollouts::active;
-use crate::replay::levels;
+use crate::replay::{self, levels};
 use crate::state::{Key, key};
 use crate::store::Resource as _;
+use crate::traffic::Hold;
+use crate::traffic::clocks::{continued_from, has_clock, has_unfinished_ramp};
 
 /// How long an upgrade's effects are shown after the raise.
 const SHOWN_MS: i64 = 30 * 86_400_000;
@@ -81,9 +86,11 @@ impl State {
         let experiments = self.migrate_experiments(ctx, effects);
         self.end_switched_off_phases(ctx, effects);
         let rollouts = self.migrate_rollouts(ctx, effects);
+        let ramps = self.migrate_clocks(ctx, effects);
         let former_members = self.drop_former_members(ctx);
         audited("migrated experiments", &experiments)
             + &audited("restarted the stage of", &rollouts)
+            + &audited("converted the waiting ramps of", &ramps)
             + &audited("discarded the guardrails of", lost_guardrails)
             + &audited("removed from their teams", &former_members)
     }
@@ -127,6 +134,81 @@ impl State {
             effects.push(flag_changed(flag));
         }
         flags.iter().map(flag_name).collect()
+    }
+
+    /// Stops the clocks of everything that waits. Returns the names of the flags whose ramps had been paused or postponed.
+    fn migrate_clocks(&mut self, ctx: &Context, effects: &mut Vec<Effect>) -> Vec<String> {
+        let flags: Vec<Key> = self.flags.keys().cloned().collect();
+        let mut names = Vec::new();
+        for flag in flags {
+            if let Some(definition) = self.with_ramps_going_on(&flag) {
+                self.define(&flag, Some(definition));
+                self.change_flag(ctx, &flag, Change::Set, "");
+                effects.push(flag_changed(&flag));
+                names.push(flag_name(&flag));
+            }
+
+            let Some(record) = self.flags.get(&flag).cloned() else {
+                continue;
+            };
+            let has_paused_ramps = record
+                .guard
+                .iter()
+                .any(|progress| progress.ramps_await_answer || !progress.paused_ramps.is_empty());
+            if has_paused_ramps
+                && let Some(progress) = self.flag_mut(&flag).and_then(|old| old.guard.as_mut())
+            {
+                progress.paused_ramps.clear();
+                progress.ramps_await_answer = false;
+            }
+            if !has_clock(&record, 0) {
+                continue;
+            }
+
+            // Nobody has had the variant since the kill switch, or for an unknown part of the stage.
+            let trip_time = record.trip.as_ref().and_then(|trip| trip.time.as_ref());
+            if let Some(time) = trip_time {
+                self.run_clocks_of(&flag, unix_ms(time), effects);
+            }
+            if self.has_hold(&flag, |hold| matches!(hold, Hold::Off | Hold::Prerequisite)) {
+                self.run_stage_clock(&flag, 0);
+            }
+        }
+        names
+    }
+
+    /// The flag with the ramps that a hold had paused or postponed going on from now. `None` if it has no such ramp.
+    fn with_ramps_going_on(&self, flag: &Key) -> Option<Flag> {
+        let now_ms = self.log_time_ms();
+        let record = self.flags.get(flag)?;
+        let present = unarchived_definition(record)?;
+        let mut going = match &record.guard {
+            Some(progress) if !progress.paused_ramps.is_empty() => {
+                let plan = self.guard_plan(&flag.0, &flag.1)?;
+                replay::ramps::resumed(present, plan.control(), &progress.paused_ramps, now_ms)
+            }
+            _ if has_unfinished_ramp(record, now_ms) => present.clone(),
+            _ => return None,
+        };
+
+        for (rule, old) in going.rules.iter_mut().zip(&present.rules) {
+            let Some(Serve::Ramp(ramp)) = &mut rule.serve else {
+                continue;
+            };
+            let start_ms = ramp.start_time.as_ref().map_or(0, unix_ms);
+            let own_start_ms = match ramp_of(old) {
+                None => Some(start_ms),
+                Some(_) if start_ms > now_ms => self
+                    .start_before_freezes(flag, old)
+                    .map(|second| second.saturating_mul(1_000)),
+                Some(_) => None,
+            };
+            if let Some(own_start_ms) = own_start_ms {
+                *ramp = continued_from(ramp, ramp.start_basis_points, own_start_ms.max(now_ms));
+            }
+        }
+
+        (going != *present).then_some(going)
     }
 
     fn last_raise_ms(&self) -> i64 {

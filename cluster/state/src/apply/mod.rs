@@ -79,6 +79,7 @@ use crate::consequences::Findings;
 use crate::effect::Effect;
 use crate::invariant::{Invariant, Violation};
 use crate::state::{Key, State};
+use crate::traffic::clocks::may_change_holds;
 
 /// Bytes of the description of a layer, a holdout, a schedule or an environment.
 const MAX_DESCRIPTION_BYTES: usize = 4_096;
@@ -353,6 +354,9 @@ impl State {
         // An erased user has left every experiment, and nobody else's variant changes.
         if result.is_ok() && !matches!(command.kind, entry::Command::EraseUnit(_)) {
             self.follow_audiences(&ctx, effects);
+        }
+        if result.is_ok() && !self.is_below_current_level() && may_change_holds(&command.kind) {
+            self.run_clocks(effects);
         }
         let findings = match (&watch, &result) {
             (Some(watch), Ok(_)) => self.kept_findings(watch),

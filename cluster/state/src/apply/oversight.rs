@@ -77,8 +77,10 @@ impl State {
         self.oversight
             .insert(environment.to_owned(), Arc::new(record));
 
-        self.thaw_ramps(ctx, environment, effects);
-        self.freeze_ramps(ctx, effects);
+        if self.is_below_current_level() {
+            self.thaw_ramps(ctx, environment, effects);
+            self.freeze_ramps(ctx, effects);
+        }
 
         // Wake the owners whose limits changed, even without new events.
         let here = self

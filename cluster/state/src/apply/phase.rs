@@ -39,6 +39,8 @@ pub(super) enum Opening {
     Weights(Vec<Run>),
     /// Enrolled users have lost their variant to a switch-off, a rule, a segment or a prerequisite.
     Audience,
+    /// The flag or its prerequisite serves users again. A ramp's step goes on from where it stood.
+    SwitchedOn,
 }
 
 impl Opening {
@@ -160,7 +162,8 @@ impl State {
 
         let is_enrolling = enrollment_close_ms(record).is_none();
         let has_phase_left = record.generations.len() < MAX_GENERATIONS - RESERVED_GENERATIONS;
-        if follow_up_end_ms(record).is_none() {
+        let was_switched_off = follow_up_end_ms(record).is_some();
+        if !was_switched_off {
             let departures = self.departures(flag);
             if !departures.is_some_and(|departures| self.count_departures(number, &departures)) {
                 return;
@@ -172,12 +175,14 @@ impl State {
             return;
         }
 
+        let opening = if was_switched_off && !self.is_below_current_level() {
+            Opening::SwitchedOn
+        } else {
+            Opening::Audience
+        };
+
         // Without a phase, nobody can enroll, so no guardrail per user would watch the users who enter.
-        if !has_phase_left
-            || self
-                .open_generation(ctx, number, Opening::Audience)
-                .is_err()
-        {
+        if !has_phase_left || self.open_generation(ctx, number, opening).is_err() {
             return self.stop_enrolling(ctx, number, id, effects);
         }
 
@@ -284,6 +289,7 @@ impl State {
                 self.ramp_allocated(number);
             }
             Opening::Audience => self.ramp_allocated(number),
+            Opening::SwitchedOn => {}
             Opening::Resume | Opening::LayerShare => self.ramp_begins_again(number),
         }
 

@@ -96,12 +96,12 @@ impl State {
         self.live_flag(&flag_name(&key(environment, flag)))
     }
 
-    pub(super) fn active_rollout(&self, flag: &Key) -> Option<(&Rollout, &Flag)> {
+    pub(crate) fn active_rollout(&self, flag: &Key) -> Option<(&Rollout, &Flag)> {
         let record = self.flags.get(flag)?;
         active(record).zip(record.definition.as_ref())
     }
 
-    pub(super) fn rollout_mut(&mut self, flag: &Key) -> Option<&mut Rollout> {
+    pub(crate) fn rollout_mut(&mut self, flag: &Key) -> Option<&mut Rollout> {
         self.active_rollout(flag)?;
         self.flag_mut(flag)?.rollout.as_mut()
     }
@@ -366,57 +366,15 @@ impl State {
         );
     }
 
-    /// Starts the stage of a rollout or the step of a ramp experiment again, if the command in hand has let users past
-    /// its flag's prerequisites. Nobody had the variant before.
-    pub(super) fn restart_stages_behind_prerequisites(&mut self, ctx: &Context) {
-        let mut opened = Vec::new();
-        for changed in self.flags_with_new_versions() {
-            let earlier = self.before.iter().find_map(|before| match before {
-                crate::state::Before::Flag(flag, record) if *flag == changed => Some(&**record),
-                _ => None,
-            });
-            for dependent in self.resting_on(&changed.0, &changed.1) {
-                let flag = crate::state::key(&changed.0, &dependent);
-                if self.lacks_prerequisite(&flag, earlier) && !self.lacks_prerequisite(&flag, None)
-                {
-                    opened.push(flag);
-                }
-            }
-        }
-
-        for flag in opened {
-            let experiment = self.flags.get(&flag).map_or(0, |record| record.experiment);
-            self.ramp_allocated(experiment);
-            self.mark_dirty(experiment);
-
-            // A rollout that is rolled back starts from its first stage anyway.
-            let is_tripped = self
-                .flags
-                .get(&flag)
-                .is_some_and(|record| record.trip.is_some());
-            let is_running = self
-                .active_rollout(&flag)
-                .is_some_and(|(rollout, _)| rollout.undone.is_none());
-            if is_running && !is_tripped {
-                if let Some(rollout) = self.rollout_mut(&flag) {
-                    rollout.stage_time = Some(timestamp(ctx.now_ms));
-                }
-                self.note_share_reached(ctx.now_ms, &flag);
-            }
-        }
-    }
-
     /// A new value of the rollout's variant or control is untested, so the stage starts again, as it does after a deploy.
-    /// So does the step of a ramp experiment whose flag was off, because nobody had its variant meanwhile.
     pub(super) fn restart_stage_for_new_value(
         &mut self,
         ctx: &Context,
         flag: &Key,
         earlier: &Flag,
     ) {
-        if earlier.disabled {
-            let experiment = self.flags.get(flag).map_or(0, |record| record.experiment);
-            self.ramp_allocated(experiment);
+        if self.is_below_current_level() {
+            self.restart_step_after_off(flag, earlier);
         }
 
         let Some((rollout, definition)) = self.active_rollout(flag) else {

@@ -13,7 +13,6 @@ use featureops_proto::v1::{Principal, Verdict, principal};
 use super::Context;
 use crate::State;
 use crate::effect::Effect;
-use crate::experiments::ramps;
 use crate::state::{Frozen, Key, key};
 
 /// How many frozen copies of an experiment's sums are kept, because a decision in flight may rest on an earlier
@@ -75,9 +74,16 @@ impl State {
         self.end_durations(&ctx, before, effects);
         self.producers.sweep(now_ms);
         self.expire_stored(before);
-        self.hold_after_outage(&guard, before, effects);
-        self.hold_ramps_for_rollbacks(&guard, effects);
-        self.freeze_ramps(&ctx, effects);
+        if self.is_below_current_level() {
+            self.postpone_after_outage(&guard, before, effects);
+            self.hold_ramps_for_rollbacks(&guard, effects);
+            self.freeze_ramps(&ctx, effects);
+        } else {
+            for flag in self.hold_after_outage(before) {
+                self.run_clocks_of(&flag, before, effects);
+            }
+            self.run_clocks(effects);
+        }
         if before / 60_000 != now_ms / 60_000 {
             self.trim_stores(&stores, effects);
         }
@@ -124,7 +130,7 @@ impl State {
             .unarchived_experiments()
             .filter(|record| self.needs_owner(record))
             .map(|record| {
-                let held = ramps::hold_ends_within(record, before_ms, now_ms)
+                let held = self.step_ends_within(record, before_ms, now_ms)
                     || self.review_is_due(record, before_ms);
                 (record.number, self.looks_again(record, now_ms), held)
             })

@@ -347,7 +347,9 @@ impl State {
         }
 
         let trip = self.flag_mut(key).and_then(|record| record.trip.take());
-        if let Some(time) = trip.and_then(|trip| trip.time) {
+        if let Some(time) = trip.and_then(|trip| trip.time)
+            && self.is_below_current_level()
+        {
             self.postpone_ramps(
                 ctx,
                 key,

@@ -2,7 +2,7 @@
 //! never without a required approval.
 //!
 //! The current step is the highest that the treatment's weight reaches, so setting weights by hand needs no
-//! other change. Its hold time restarts with every change of the weights.
+//! other change. Its time restarts with every change of the weights, and does not count during a hold.
 
 use featureops_proto::log::{ExperimentRecord, Refusal};
 use featureops_proto::v1::decision::{Action, Status};
@@ -127,19 +127,6 @@ pub fn highest(definition: &Experiment) -> Option<u32> {
     steps(definition)?.last().map(|step| step.basis_points)
 }
 
-/// Whether the current step's hold ends in this period, which wakes its owner even without new events.
-pub fn hold_ends_within(record: &ExperimentRecord, after_ms: i64, by_ms: i64) -> bool {
-    let Some(definition) = record
-        .definition
-        .as_ref()
-        .filter(|definition| steps(definition).is_some())
-    else {
-        return false;
-    };
-    let until_ms = held_until_ms(record, definition);
-    after_ms < until_ms && until_ms <= by_ms
-}
-
 /// Downgrades a step that needs approval to a proposal.
 pub fn at_most(status: Status, approval: bool) -> Status {
     if approval && status == Status::Applied {
@@ -161,18 +148,33 @@ fn treatment_weight(record: &ExperimentRecord) -> u32 {
     weights_of(&record.runs, 2).get(1).copied().unwrap_or(0)
 }
 
-fn held_until_ms(record: &ExperimentRecord, definition: &Experiment) -> i64 {
+/// How long the current step lasts at least. `None`: not a ramp.
+pub(crate) fn step_ms(record: &ExperimentRecord) -> Option<i64> {
     let weight = treatment_weight(record);
-    let current = definition
-        .ramp_steps
+    let current = steps(record.definition.as_ref()?)?
         .iter()
         .rev()
         .find(|step| step.basis_points <= weight);
-    let hold_ms = current.map_or(0, |step| step.hold_seconds.saturating_mul(1_000));
-    record.allocated_ms.saturating_add(hold_ms)
+    Some(current.map_or(0, |step| step.hold_seconds.saturating_mul(1_000)))
 }
 
 impl State {
+    fn step_end_ms(&self, record: &ExperimentRecord) -> Option<i64> {
+        let length_ms = step_ms(record)?;
+        Some(self.step_start_ms(record).saturating_add(length_ms))
+    }
+
+    /// Whether the current step's time ends in this period, which wakes its owner even without new events.
+    pub(crate) fn step_ends_within(
+        &self,
+        record: &ExperimentRecord,
+        after_ms: i64,
+        by_ms: i64,
+    ) -> bool {
+        self.step_end_ms(record)
+            .is_some_and(|end_ms| after_ms < end_ms && end_ms <= by_ms)
+    }
+
     /// Checks that a decision goes to exactly the next step, or promotes after the last, and that the hold
     /// time has elapsed. Returns whether a person must approve it.
     pub(crate) fn check_ramp(
@@ -224,7 +226,7 @@ impl State {
             (_, None) => true,
         };
 
-        let until_ms = held_until_ms(record, definition);
+        let until_ms = self.step_end_ms(record).unwrap_or(0);
         let now_ms = self.log_time_ms();
         if now_ms < until_ms {
             let message = format!(

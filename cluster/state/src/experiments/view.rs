@@ -198,7 +198,7 @@ impl State {
             marked_by_arm: frozen.marked.clone(),
             exposed_units: frozen.rows,
             ramp_steps: definition.ramp_steps,
-            allocated_ms: record.allocated_ms,
+            allocated_ms: self.step_start_ms(record),
             sample_ratio: frozen.sample_ratio.clone(),
             kept_parts: kept_parts(frozen.kept),
             thinned_units: frozen.thinned,

@@ -423,6 +423,43 @@ impl State {
         shorten(history);
     }
 
+    /// Gives the flag's newest version its present definition, if the entry in hand wrote that version with one.
+    /// Returns whether it did.
+    pub(crate) fn amend_newest_version(&mut self, flag: &Key) -> bool {
+        let newest = self.history(flag).newest_first().next();
+        let Some(mut version) = newest
+            .filter(|version| version.position == self.position && version.definition.is_some())
+        else {
+            return false;
+        };
+
+        version.definition = self
+            .flags
+            .get(flag)
+            .and_then(|record| record.definition.clone());
+        self.replace_newest_version(flag, &version);
+        true
+    }
+
+    /// Gives the flag's newest version a reason.
+    pub(crate) fn describe_newest_version(&mut self, flag: &Key, description: &str) {
+        let newest = self.history(flag).newest_first().next();
+        if let Some(mut version) = newest {
+            description.clone_into(&mut version.description);
+            self.replace_newest_version(flag, &version);
+        }
+    }
+
+    fn replace_newest_version(&mut self, flag: &Key, version: &FlagVersionRecord) {
+        let Some(history) = self.histories.get_mut(flag).map(Arc::make_mut) else {
+            return;
+        };
+        if let Some(newest) = history.versions.last_mut() {
+            *newest = version.encode_to_vec().into();
+        }
+        shorten(history);
+    }
+
     /// Notes in the flag's newest version that this schedule made it.
     pub(crate) fn credit_schedule(
         &mut self,

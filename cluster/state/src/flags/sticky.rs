@@ -5,6 +5,7 @@
 //! shrinking variants to growing ones. The map is stored in the definition, so history and reverts include
 //! it. From feature level 10, `earlier_splits` then replaces that map wherever the flag remembers one for the new weights.
 
+use featureops_proto::internal::flag::{clear_clocks, keep_clocks};
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::{Flag, Rule, Run, Split, rule};
 
@@ -13,7 +14,14 @@ use crate::experiments::allocation::{BUCKETS, MAX_RUNS, move_exactly, runs_of, w
 
 /// Computes the map of every sticky split from its rule's current map, if any. A map supplied with the
 /// definition, as from another environment, is used only if there is none yet and it matches the weights.
+///
+/// Each timed ramp likewise gets its current clock. A clock supplied with the definition is never used.
 pub fn settle(definition: &mut Flag, present: Option<&Flag>) -> Result<(), Refusal> {
+    clear_clocks(&mut definition.rules);
+    if let Some(present) = present {
+        keep_clocks(definition, present);
+    }
+
     for (at, rule) in definition.rules.iter_mut().enumerate() {
         let held = present.and_then(|flag| flag.rules.iter().find(|held| held.id == rule.id));
         let Some(rule::Serve::Split(split)) = &mut rule.serve else {

@@ -71,8 +71,9 @@ impl Cancellation<'_> {
             copy(&mut off, self.before, path);
         }
         let control = &self.rollout.control;
-        let has_new_release = self
-            .others
+        let mut present = self.others.clone();
+        featureops_proto::internal::flag::keep_clocks(&mut present, self.before);
+        let has_new_release = present
             .rules
             .iter()
             .any(|rule| !self.serves_control(rule) && !self.before.rules.contains(rule));

@@ -7,9 +7,11 @@ use featureops_proto::unix_ms;
 use featureops_proto::v1::experiment::Policy;
 use featureops_proto::v1::{Flag, Rule};
 
-use super::{GuardPlan, ramps, shares};
+use super::{GuardPlan, shares};
 use crate::State;
 use crate::guards::rollouts::{active, next_stage, served_share};
+use crate::replay;
+use crate::traffic::clocks::with_started_ramps;
 
 /// How far ahead an owner looks, in periods. It judges once a period.
 const AHEAD_PERIODS: i64 = 3;
@@ -116,12 +118,19 @@ impl State {
             .filter(|rollout| rollout.undone.is_none())
             .map(|rollout| next_stage(rollout).map_or(0, |next| next.basis_points));
         let soon_ms = now_ms + AHEAD_PERIODS * self.telemetry_period_ms();
-        let flag = ramps::resumed(
-            record.definition.as_ref()?,
-            plan.control(),
-            &plan.progress.paused_ramps,
-            now_ms,
-        );
+        let definition = record.definition.as_ref()?;
+
+        // The guardrails must know where a ramp that they hold would go.
+        let flag = if self.is_below_current_level() {
+            replay::ramps::resumed(
+                definition,
+                plan.control(),
+                &plan.progress.paused_ramps,
+                now_ms,
+            )
+        } else {
+            with_started_ramps(definition.clone(), now_ms)
+        };
 
         let reach =
             |rule: &Rule| crate::flags::stages::reach(&flag, rule, plan.control(), [soon_ms; 2]);

@@ -6,7 +6,6 @@ mod logic;
 pub mod losses;
 pub mod past_rollouts;
 mod plan;
-pub(crate) mod ramps;
 mod readers;
 pub mod rollouts;
 pub mod rules;

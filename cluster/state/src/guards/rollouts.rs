@@ -82,6 +82,17 @@ pub fn next_stage(rollout: &Rollout) -> Option<&Stage> {
         .find(|stage| stage.basis_points > rollout.basis_points)
 }
 
+/// The least time for which the rollout stays at its present share.
+pub(crate) fn stage_seconds(rollout: &Rollout) -> u32 {
+    let reached = rollout
+        .stages
+        .iter()
+        .rfind(|stage| stage.basis_points <= rollout.basis_points);
+    reached
+        .or(rollout.stages.first())
+        .map_or(0, |stage| stage.seconds)
+}
+
 /// The share that the rollout's rule gives its variant. `None` if the rule is gone, or serves other users or variants.
 pub(crate) fn served_share(flag: &Flag, rollout: &Rollout) -> Option<u32> {
     let rule = flag
@@ -333,16 +344,12 @@ impl State {
     /// Where the flag's rollout stands, until it has ended or is undone.
     #[must_use]
     pub fn rollout_stage(&self, environment: &str, flag: &str) -> Option<GuardStage> {
-        let rollout = active(self.flag_record(environment, flag)?)
-            .filter(|rollout| rollout.undone.is_none())?;
-        let reached = rollout
-            .stages
-            .iter()
-            .rfind(|stage| stage.basis_points <= rollout.basis_points);
+        let record = self.flag_record(environment, flag)?;
+        let rollout = active(record).filter(|rollout| rollout.undone.is_none())?;
+        let seconds = stage_seconds(rollout);
+        let start_ms = rollout.stage_time.as_ref().map_or(0, unix_ms);
+        let held_ms = crate::traffic::clocks::delay_ms(record, start_ms);
 
-        let seconds = reached
-            .or(rollout.stages.first())
-            .map_or(0, |stage| stage.seconds);
         let is_paused = rollout.state() == Phase::Paused;
         let is_stopped = is_paused || !self.environment_holds(environment).is_empty();
         // The guard reads a step back from the course, and may itself return to the higher share.
@@ -359,7 +366,7 @@ impl State {
             variant: rollout.variant.clone(),
             basis_points: rollout.basis_points,
             next_basis_points: next_stage(rollout).map_or(0, |stage| stage.basis_points),
-            due_ms: rollout.stage_time.as_ref().map_or(0, unix_ms) + i64::from(seconds) * 1_000,
+            due_ms: start_ms + held_ms + i64::from(seconds) * 1_000,
             waits: is_paused || is_held,
             course: course.cloned(),
             next_needs_approval: next_stage(rollout).is_some_and(|stage| stage.needs_approval),
@@ -368,7 +375,7 @@ impl State {
                     course.watch_ms > 0 && next_stage(rollout).is_none() && !is_stopped
                 })
                 .map_or(0, |course| {
-                    course.watch_ms + LONG_WATCH_FACTOR * i64::from(seconds) * 1_000
+                    course.watch_ms + held_ms + LONG_WATCH_FACTOR * i64::from(seconds) * 1_000
                 }),
             lower_basis_points: shares
                 .filter(|share| course.is_some() && *share < rollout.basis_points)
@@ -377,7 +384,7 @@ impl State {
                 .then_some(rollout.start_basis_points),
             deadline_ms: match course {
                 Some(course) if !is_stopped => {
-                    course.reached_ms + (i64::from(seconds) + i64::from(deadline)) * 1_000
+                    course.reached_ms + held_ms + (i64::from(seconds) + i64::from(deadline)) * 1_000
                 }
                 _ => 0,
             },

@@ -71,19 +71,17 @@ impl GuardShape {
             served.extend(names);
         }
 
-        for rule in rules.iter().chain(&plan.progress.paused_ramps) {
+        for rule in rules {
             let Some(Serve::Ramp(ramp)) = &rule.serve else {
                 continue;
             };
-            let [start_ms, end_ms] = [ramp.start_time, ramp.end_time]
+            let [start_ms, end_ms] = [ramp.delayed_start(), ramp.delayed_end()]
                 .map(|time| time.map_or(0, |time| time.seconds.saturating_mul(1_000)));
-            let is_paused = plan.progress.paused_ramps.contains(rule);
-            if start_ms <= now_ms {
-                self.grown_ms = self.grown_ms.max(if is_paused {
-                    start_ms
-                } else {
-                    end_ms.min(now_ms)
-                });
+            let stop_ms = ramp
+                .stop_second()
+                .map_or(now_ms, |stop| stop.saturating_mul(1_000).min(now_ms));
+            if start_ms <= stop_ms {
+                self.grown_ms = self.grown_ms.max(end_ms.min(stop_ms));
 
                 self.expected_ms = self.expected_ms.max(if ramp.start_basis_points == 0 {
                     start_ms

@@ -19,7 +19,7 @@ fn ramp_share(ramp: &Ramp, now_ms: i64) -> u32 {
     let from = i128::from(ramp.start_basis_points);
     let to = i128::from(ramp.end_basis_points.unwrap_or(BUCKETS));
     let span = (end - start).max(1);
-    let elapsed = (i128::from(now_ms / 1_000) - start).clamp(0, span);
+    let elapsed = (i128::from(ramp.clock_second(now_ms)) - start).clamp(0, span);
     (from + (to - from) * elapsed / span).clamp(0, BUCKETS.into()) as u32
 }
 
@@ -51,8 +51,9 @@ pub fn share(weights: &[WeightedVariant], variant: &str) -> u32 {
     })
 }
 
+/// Whether the rule has a timed ramp that has not reached its final share. It may stand still.
 pub fn is_growing(rule: &Rule, now_ms: i64) -> bool {
-    matches!(&rule.serve, Some(Serve::Ramp(ramp)) if ramp.end_time.is_some_and(|end| end.seconds > now_ms / 1_000))
+    matches!(&rule.serve, Some(Serve::Ramp(ramp)) if !ramp.is_over(now_ms))
 }
 
 /// The flag with the variant's ramps stopped and its share at most `cap`. Users move only from the variant to control.

@@ -6,3 +6,5 @@
 pub(crate) mod commands;
 mod holds;
 pub mod levels;
+pub(crate) mod ramps;
+mod stage_restarts;

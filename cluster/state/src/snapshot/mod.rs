@@ -341,6 +341,9 @@ impl State {
         for flag in records::<FlagRecord>(find("flags")?)? {
             self.dependents.insert(links(&flag));
             self.segment_users.insert(links_of_flag(&flag));
+            if crate::traffic::clocks::has_clock(&flag, 0) {
+                self.clocked.insert(key(&flag.environment, &flag.flag));
+            }
             self.flags
                 .insert(key(&flag.environment, &flag.flag), Arc::new(flag));
         }

@@ -14,8 +14,7 @@ use featureops_proto::{timestamp, unix_ms};
 use crate::State;
 use crate::access::oversight::MAX_FREEZES;
 use crate::apply::{Context, limit_reached};
-use crate::replay::levels;
-use crate::state::{MAX_OVERSIGHTS, key};
+use crate::state::MAX_OVERSIGHTS;
 
 /// Tells a hold from other freezes. It is stored, so it must not change.
 const REASON: &str = "held after a restore";
@@ -70,7 +69,11 @@ impl State {
         }
 
         // The first tick would stop the ramps too, but at the share of the day of the restore.
-        self.freeze_ramps(&ctx, &mut Vec::new());
+        if self.is_below_current_level() {
+            self.freeze_ramps(&ctx, &mut Vec::new());
+        } else {
+            self.run_clocks(&mut Vec::new());
+        }
         self.before.clear();
         Ok(())
     }

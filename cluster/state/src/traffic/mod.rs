@@ -9,6 +9,7 @@
 //! A proposer asks before it proposes, and the state machine asks again when it applies the entry.
 //! Reports ask the same functions, so what they call waiting does wait.
 
+pub(crate) mod clocks;
 mod ends;
 mod fence;
 mod holds;
