@@ -327,6 +327,10 @@ fn stopped(
             let Some(successor) = rules.iter().find(continues) else {
                 return Some(Kind::Ended(standing.clone()));
             };
+            // A decrease needs no users to finish.
+            if !state.is_rising_ramp(now, ramp) {
+                return None;
+            }
             Some(successor)
         }
         Subject::Experiment if live(record).is_some_and(|flag| !flag.disabled) => None,

@@ -142,13 +142,13 @@ fn a_rollout_and_an_experiment_name_the_end_of_freezes_without_a_gap() {
         operator.run("experiment run prices --metric purchase");
 
         let now_ms = story.now_ms() / 1_000 * 1_000;
-        let [middle, end] =
-            [1, 2].map(|days| moment_text(Some(&timestamp(now_ms + days * 86_400_000))));
+        let [middle, end] = [1, 2].map(|days| timestamp(now_ms + days * 86_400_000));
         operator.run(&format!("freeze add --until '{middle}' --reason Audit"));
         operator.run(&format!(
             "freeze add --from '{middle}' --until '{end}' --reason Sale"
         ));
 
+        let end = moment_text(Some(&end));
         for line in ["rollout status menu", "experiment status prices-test"] {
             let status = operator.json(line).to_string();
             assert_says(&status, &format!("a freeze lasts until {end}"));
