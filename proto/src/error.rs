@@ -36,7 +36,7 @@ codes! {
     DigestMismatch = "DIGEST_MISMATCH": "The decision's inputs are not those frozen at its position.";
     NotPermitted = "NOT_PERMITTED": "The principal may not do this.";
     AutonomyTooLow = "AUTONOMY_TOO_LOW": "The autonomy level does not allow the action.";
-    CoolDown = "COOL_DOWN": "A human command holds autonomous changes off for a while.";
+    CoolDown = "COOL_DOWN": "A human command or a guardrail holds autonomous changes off for a while.";
     Frozen = "FROZEN": "A freeze window holds autonomous changes off.";
     TooFrequent = "TOO_FREQUENT": "At most one autonomous decision a second for a flag.";
     OverCap = "OVER_CAP": "Traffic to new variants would exceed the cap or the environment's budget.";
