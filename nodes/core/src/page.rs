@@ -97,8 +97,18 @@ impl Page {
     /// a key, or fewer at the end.
     pub fn read<T: Message>(
         &self,
+        read: impl FnMut(&str, usize) -> Vec<T>,
+        key: impl Fn(&T) -> String,
+    ) -> (Vec<T>, String) {
+        self.read_where(read, key, |_| true)
+    }
+
+    /// As [`Page::read`], for the entries that `keep` accepts. A token holds an entry's key, so a page must not be filtered later.
+    pub fn read_where<T: Message>(
+        &self,
         mut read: impl FnMut(&str, usize) -> Vec<T>,
         key: impl Fn(&T) -> String,
+        keep: impl Fn(&T) -> bool,
     ) -> (Vec<T>, String) {
         let mut after = self.after.clone();
         let mut left = usize::MAX;
@@ -108,7 +118,7 @@ impl Page {
             after = step.last().map(&key).unwrap_or_default();
             Some(step)
         });
-        self.cut(steps.flatten(), &key)
+        self.cut(steps.flatten().filter(|entry| keep(entry)), &key)
     }
 
     /// Cuts a list to the page and makes the token of the next one.

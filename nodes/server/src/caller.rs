@@ -15,6 +15,8 @@ use featureops_serving::transport::middleware;
 use tonic::metadata::MetadataMap;
 use tonic::{Extensions, Request, Status};
 
+use crate::services::sight::Sight;
+
 /// Who calls, and in which environment.
 #[derive(Clone)]
 pub struct Caller {
@@ -50,6 +52,10 @@ impl Caller {
 
     pub(crate) fn grant(&self) -> Option<&Arc<Grant>> {
         granted(&self.extensions)
+    }
+
+    pub(crate) fn sight(&self) -> Sight<'_> {
+        Sight::of(&self.extensions)
     }
 
     /// Whether the request says that it comes from an agent, as those of the MCP server do, but has a person's token.
@@ -130,7 +136,11 @@ impl Caller {
         self.host.log_time_ms() / 1_000
     }
 
+    /// `None` also for a flag outside the caller's scope.
     pub fn flag(&self, key: &str) -> Option<Flag> {
+        if !self.sight().sees(key) {
+            return None;
+        }
         self.host
             .replica
             .read(|state| state.flag(&self.environment, key))
@@ -146,22 +156,20 @@ impl Caller {
                 .replica
                 .read(|state| state.flags(&self.environment, after, 500, with_archived));
             if page.is_empty() {
-                flags.retain(|flag| {
-                    self.grant()
-                        .is_none_or(|grant| grant.covers_flag(&flag.name))
-                });
+                flags.retain(|flag| self.sight().sees(&flag.name));
                 return flags;
             }
             flags.extend(page);
         }
     }
 
-    /// Pending schedules of one flag, or of all if the key is empty, earliest first.
+    /// Pending schedules of one flag, or of all in the caller's scope if the key is empty, earliest first.
     pub(crate) fn schedules(&self, key: &str) -> Vec<Schedule> {
         let mut schedules = self
             .host
             .replica
             .read(|state| state.schedules(&self.environment, "", usize::MAX, key, false));
+        schedules.retain(|schedule| self.sight().sees(&schedule.flag));
         schedules.sort_by_key(|schedule| schedule.time.as_ref().map(unix_ms));
         schedules
     }

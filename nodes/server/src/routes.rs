@@ -302,7 +302,13 @@ fn main_middleware(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, S
 }
 
 async fn readyz(State(host): State<Arc<Host>>, uri: Uri) -> Response {
-    let health = doctor::examine(&host);
+    let mut health = doctor::examine(&host);
+
+    // This route takes no token.
+    if host.access.has_tokens() {
+        doctor::hide_flags(&mut health);
+    }
+
     let status = if health.ready {
         StatusCode::OK
     } else {

@@ -6,6 +6,7 @@ pub(crate) mod audit;
 pub mod changes;
 pub(crate) mod concerns;
 mod dependents;
+mod flag_scope;
 mod freeze;
 pub(crate) mod oversight;
 pub mod teams;

@@ -455,7 +455,9 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
         self.check_teams(ctx, kind)?;
+        self.check_flag_scope(&ctx.principal, kind)?;
         self.execute_unchecked(ctx, kind, effects)
+            .map_err(|refusal| self.hide_other_flags(&ctx.principal, kind, refusal))
     }
 
     pub(crate) fn execute_unchecked(

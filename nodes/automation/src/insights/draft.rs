@@ -22,11 +22,19 @@ const NEW_ARM_CAP: u32 = 2_000;
 const ALPHA: f64 = 0.05;
 
 /// What somebody should look at before an experiment starts; `None` when there is no such experiment.
+///
+/// It learns only from the experiments on flags that the reader `sees`.
 #[must_use]
-pub fn check(state: &State, environment: &str, id: &str, lift: f64) -> Option<ExperimentCheck> {
+pub fn check(
+    state: &State,
+    environment: &str,
+    id: &str,
+    lift: f64,
+    sees: &dyn Fn(&str) -> bool,
+) -> Option<ExperimentCheck> {
     let experiment = state.experiment(environment, id)?;
     let mut others = state.experiments(environment, "", usize::MAX);
-    others.retain(|other| other.name != experiment.name);
+    others.retain(|other| other.name != experiment.name && sees(&other.flag));
 
     // The newest first.
     others.sort_by_key(|other| {

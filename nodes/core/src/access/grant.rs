@@ -295,7 +295,7 @@ impl Grant {
         )))
     }
 
-    /// Checks that a flag is in scope.
+    /// Checks that a flag is in scope. The error does not name it, because the request may have named only its experiment.
     ///
     /// # Errors
     /// It is not.
@@ -304,9 +304,8 @@ impl Grant {
             return Ok(());
         }
         Err(self.limited_to(format!(
-            "flags {}* and cannot access '{}'",
-            self.flag_prefix,
-            clip(flag)
+            "flags {}*, and this request is about another flag",
+            self.flag_prefix
         )))
     }
 

@@ -194,6 +194,7 @@ pub async fn previewed(turn: &Turn<'_>, mut response: AskResponse) -> Result<Ask
                     .host
                     .replica
                     .read(|state| crate::consequences::message(state, &rehearsal.findings));
+                let found = caller.sight().consequences(found);
                 response.hints.extend(hints_of(&found));
                 let warnings = featureops_text::internal::consequences::warnings(&found);
                 response.notes.splice(..0, warnings);

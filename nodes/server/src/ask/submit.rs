@@ -154,6 +154,7 @@ pub async fn preview(caller: &Caller, plan: &mut AskPlan) -> Result<v1::ChangeRe
         .unwrap_or_default();
 
     let mut review = change.review.unwrap_or_default();
+    caller.sight().review(&mut review);
     if plan.diff.is_empty() {
         plan.diff = std::mem::take(&mut review.diff);
 

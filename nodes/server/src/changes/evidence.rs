@@ -28,6 +28,13 @@ const MAX_FLAGS: usize = 200;
 const MAX_NAMED: usize = 10;
 const DEFAULT_CAP: u32 = 2_000;
 
+/// How the warning about a review's `dependent_flags` begins.
+pub const CHECK_DEPENDENTS: &str = "Check the flags that require it";
+
+pub fn dependents_warning(names: &str) -> String {
+    format!("{CHECK_DEPENDENTS}, because their users change too: {names}.")
+}
+
 /// An upper bound for each variant, from the plan alone.
 fn highest(experiment: &Experiment, autonomy: AutonomyLevel) -> BTreeMap<String, u32> {
     let now = experiment
@@ -206,9 +213,7 @@ pub fn add(
     let names = dependents.joined(", ");
     (review.dependent_flags, _) = dependents.into_parts();
     if !review.dependent_flags.is_empty() {
-        review.warnings.push(format!(
-            "Check the flags that require it, because their users change too: {names}."
-        ));
+        review.warnings.push(dependents_warning(&names));
     }
 
     drafts

@@ -2,7 +2,7 @@
 
 mod action;
 mod buckets;
-mod evidence;
+pub(crate) mod evidence;
 mod expand;
 pub mod file;
 mod guardrails;

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use axum::extract::{Request, State as Shared};
 use axum::middleware::Next;
 use axum::response::Response;
+use featureops_core::access::grant::granted;
 use featureops_proto::v1::consequence::Code;
 use featureops_proto::v1::{Consequence, Consequences};
 use featureops_serving::host::Host;
@@ -19,6 +20,8 @@ use featureops_text::internal::consequences::METADATA;
 use prost::Message as _;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
+use crate::services::sight::Sight;
+
 /// Encoded bytes in a response's metadata. Also as JSON, they then fit the 4 KiB that nginx allows for headers by default.
 const MAX_METADATA_BYTES: usize = 2_000;
 
@@ -28,11 +31,13 @@ pub async fn add_to_response(
     request: Request,
     next: Next,
 ) -> Response {
+    let grant = granted(request.extensions()).cloned();
     let (mut response, findings) = featureops_core::consequences::collect(next.run(request)).await;
     if !findings.is_empty() {
         let mut metadata = MetadataMap::new();
         let all = host.replica.read(|state| message(state, &findings));
-        let bytes = fitted(all).encode_to_vec();
+        let visible = Sight::new(grant.as_ref()).consequences(all);
+        let bytes = fitted(visible).encode_to_vec();
         metadata.insert_bin(METADATA, MetadataValue::from_bytes(&bytes));
         response.headers_mut().extend(metadata.into_headers());
     }

@@ -128,6 +128,29 @@ fn some_of(mut problems: impl Iterator<Item = String>) -> Option<String> {
     }
 }
 
+/// The checks whose details can name a flag or an experiment. So can that of a task which has failed.
+const NAMING_FLAGS: [&str; 5] = [
+    "guardrails",
+    "history size",
+    "in-process clients",
+    "lists for clients",
+    "reported variants",
+];
+
+/// For a reader who may not see every flag. The checks keep their outcomes.
+pub(crate) fn hide_flags(health: &mut NodeHealth) {
+    let of_members = health
+        .members
+        .iter_mut()
+        .flat_map(|member| &mut member.checks);
+    for check in health.checks.iter_mut().chain(of_members) {
+        let has_failed_task = check.name.starts_with("task: ") && (check.notice || !check.ok);
+        if has_failed_task || NAMING_FLAGS.contains(&check.name.as_str()) {
+            "the details need a token for all flags".clone_into(&mut check.detail);
+        }
+    }
+}
+
 /// Runs the checks after querying the peers.
 pub async fn look_around(host: &Host) -> NodeHealth {
     let members = host.replica.member().survey().await;

@@ -271,11 +271,14 @@ impl AdministrationService for Administration {
     }
 
     async fn get_node_health(&self, request: Request<GetNodeHealthRequest>) -> Reply<NodeHealth> {
-        let asked = request.into_inner();
-        let health = match asked.all_members {
+        let (_, extensions, asked) = request.into_parts();
+        let mut health = match asked.all_members {
             true => doctor::whole_cluster::of_all_nodes(&self.0, asked.check_model).await,
             false => doctor::whole_cluster::of_this_node(&self.0, asked.check_model).await,
         };
+        if super::sight::Sight::of(&extensions).is_limited() {
+            doctor::hide_flags(&mut health);
+        }
         Ok(Response::new(health))
     }
 }

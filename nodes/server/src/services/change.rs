@@ -26,6 +26,7 @@ use tonic::{Request, Response, Status};
 use crate::caller::Caller;
 use crate::changes;
 use crate::services::scoped;
+use crate::services::sight::Sight;
 
 const SUBMIT_PATH: &str = "/featureops.v1.ChangeService/SubmitChange";
 
@@ -36,22 +37,27 @@ fn parse(name: &str) -> Result<(&str, &str), Status> {
     scoped::<ChangeRecord>(name, "must be environments/{environment}/changes/{id}")
 }
 
-fn named(state: &State, done: &Done) -> Option<ChangeRequest> {
+fn named(state: &State, done: &Done, sight: Sight<'_>) -> Option<ChangeRequest> {
     let (environment, id) = parse(&done.name).ok()?;
-    Some(with_comments(state, state.stored(environment, id)?))
+    let change = with_comments(state, state.stored(environment, id)?);
+    Some(shown(change, sight))
 }
 
 fn with_comments(state: &State, stored: Stored<ChangeRecord>) -> ChangeRequest {
     let comments = state.stored::<v1::ChangeComments>(&stored.environment, &stored.id);
-    without_hashes(ChangeRequest {
+    ChangeRequest {
         comments: comments
             .map(|stored_comments| stored_comments.value.comments)
             .unwrap_or_default(),
         ..state.change_view(stored)
-    })
+    }
 }
 
-fn without_hashes(mut change: ChangeRequest) -> ChangeRequest {
+/// A change as a response has it: without the hashes of users, and without flags that the caller may not see.
+fn shown(mut change: ChangeRequest, sight: Sight<'_>) -> ChangeRequest {
+    if let Some(review) = &mut change.review {
+        sight.review(review);
+    }
     change.file.iter_mut().for_each(changes::file::hide_users);
     change
 }
@@ -134,8 +140,10 @@ impl Changes {
         validate_only: bool,
         command: Command,
     ) -> Reply<ChangeRequest> {
+        let sight = Sight::new(from.grant.as_ref());
+        let write = Write::new(from, request_id, validate_only, command);
         self.0
-            .write(Write::new(from, request_id, validate_only, command), named)
+            .write(write, |state, done| named(state, done, sight))
             .await
             .map(Response::new)
     }
@@ -179,7 +187,7 @@ impl ChangeService for Changes {
         caller.is_viewer = request.get_ref().as_viewer;
         let record = changes::prepare(&caller, self.carried_over(&caller, change)?).await?;
         let previewed = record.request.unwrap_or_default();
-        Ok(Response::new(without_hashes(previewed)))
+        Ok(Response::new(shown(previewed, Sight::new(caller.grant()))))
     }
 
     async fn submit_change(
@@ -303,7 +311,7 @@ impl ChangeService for Changes {
                     .message()
                     .clone_into(&mut change.conflict);
             }
-            Ok(change)
+            Ok(shown(change, Sight::new(caller.grant())))
         })
         .await
     }
@@ -346,7 +354,7 @@ impl ChangeService for Changes {
                 };
 
                 change.file.iter_mut().for_each(|file| file.entries.clear());
-                change
+                shown(change, Sight::of(&extensions))
             })
             .filter(|change| request.state == 0 || change.state == request.state)
             .filter(|change| request.flag.is_empty() || change.flags.contains(&request.flag))

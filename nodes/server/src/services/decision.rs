@@ -140,10 +140,11 @@ impl DecisionService for Decisions {
                 .read(|state| state.decisions(environment, &request.flag, before, limit, status))
         };
 
-        let (mut decisions, next_page_token) = page.read(read, |decision| {
-            id_of(&decision.name, Collection::Decisions).to_owned()
-        });
-        decisions.retain(|decision| super::sees(&extensions, &decision.flag));
+        let (decisions, next_page_token) = page.read_where(
+            read,
+            |decision| id_of(&decision.name, Collection::Decisions).to_owned(),
+            |decision| super::sees(&extensions, &decision.flag),
+        );
         Ok(Response::new(ListDecisionsResponse {
             decisions,
             next_page_token,

@@ -127,10 +127,11 @@ impl ExperimentService for Experiments {
                 .read(|state| state.experiments(environment, after, limit))
         };
 
-        let (mut experiments, next_page_token) = page.read(read, |experiment| {
-            id_of(&experiment.name, Collection::Experiments).to_owned()
-        });
-        experiments.retain(|experiment| super::sees(&extensions, &experiment.flag));
+        let (experiments, next_page_token) = page.read_where(
+            read,
+            |experiment| id_of(&experiment.name, Collection::Experiments).to_owned(),
+            |experiment| super::sees(&extensions, &experiment.flag),
+        );
         Ok(Response::new(ListExperimentsResponse {
             experiments,
             next_page_token,

@@ -97,8 +97,11 @@ impl FlagService for Flags {
                 .read(|state| state.flags(environment, after, limit, request.show_archived))
         };
 
-        let (mut flags, next_page_token) =
-            page.read(read, |flag| id_of(&flag.name, Collection::Flags).to_owned());
+        let (mut flags, next_page_token) = page.read_where(
+            read,
+            |flag| id_of(&flag.name, Collection::Flags).to_owned(),
+            |flag| super::sees(&extensions, &flag.name),
+        );
         if flags.iter().any(|flag| flag.imported) {
             let shared = self.0.replica.read(|state| state.environment(environment));
             flags = flags
@@ -107,7 +110,6 @@ impl FlagService for Flags {
                 .collect();
         }
 
-        flags.retain(|flag| super::sees(&extensions, &flag.name));
         Ok(Response::new(ListFlagsResponse {
             flags,
             next_page_token,

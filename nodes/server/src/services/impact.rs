@@ -5,6 +5,7 @@ use std::sync::Arc;
 use featureops_api::rpc::impact_service_server::ImpactService;
 use featureops_automation::learning::draft::{Comparison, before_creation};
 use featureops_automation::learning::{draft, impact};
+use featureops_core::access::grant::granted;
 use featureops_core::gather::{Question, Wait, gather};
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::sent;
@@ -21,7 +22,7 @@ use featureops_state::consequences::Findings;
 use featureops_state::store::put_record;
 use featureops_text::format::key_of;
 use prost::Message as _;
-use tonic::{Request, Response, Status};
+use tonic::{Extensions, Request, Response, Status};
 
 use crate::services::stale::live_flag;
 
@@ -32,12 +33,25 @@ const MAX_ATTRIBUTE_BYTES: usize = 64;
 pub struct Impacts(pub Arc<Host>);
 
 /// The flag that a draft changes, which need not exist yet, and its environment.
+///
+/// A draft is evaluated, so it may require only the flags that its write could.
 fn current(
     host: &Host,
+    extensions: &Extensions,
     flag: &str,
     draft: Option<&v1::FlagDraft>,
 ) -> Result<(String, v1::Flag), Status> {
     let name = name(flag, Collection::Flags, "name")?;
+    if let Some(author) = granted(extensions).and_then(|grant| grant.principal())
+        && let Some(definition) = draft.and_then(|draft| draft.flag.as_ref())
+    {
+        host.replica
+            .read(|state| {
+                state.check_prerequisites_in_scope(author, name.environment, name.id, definition)
+            })
+            .map_err(|refused| refusal::refused(&refused))?;
+    }
+
     match draft.filter(|_| {
         host.replica
             .read(|state| state.flag(name.environment, name.id))
@@ -55,10 +69,11 @@ impl ImpactService for Impacts {
         request: Request<v1::AssessImpactRequest>,
     ) -> Reply<ImpactAssessment> {
         let (_, extensions, request) = request.into_parts();
-        let (environment, flag) = current(&self.0, &request.name, request.draft.as_ref())?;
+        let (environment, flag) =
+            current(&self.0, &extensions, &request.name, request.draft.as_ref())?;
         let draft = request.draft.as_ref().and_then(|draft| draft.flag.as_ref());
         if let Some(draft) = draft {
-            let grant = featureops_core::access::grant::granted(&extensions);
+            let grant = granted(&extensions);
             featureops_core::names::check_draft(&self.0, grant, &request.name, draft).await;
         }
         usage::flush(&self.0).await;
@@ -91,11 +106,12 @@ impl ImpactService for Impacts {
     }
 
     async fn test_draft(&self, request: Request<v1::TestDraftRequest>) -> Reply<TestDraftResponse> {
+        let (_, extensions, request) = request.into_parts();
         let v1::TestDraftRequest {
             name,
             draft,
             contexts,
-        } = request.into_inner();
+        } = request;
 
         if contexts.len() > MAX_CONTEXTS
             || contexts
@@ -108,7 +124,7 @@ impl ImpactService for Impacts {
             return Err(refusal::invalid("contexts", contexts.len(), message));
         }
 
-        let (environment, flag) = current(&self.0, &name, draft.as_ref())?;
+        let (environment, flag) = current(&self.0, &extensions, &name, draft.as_ref())?;
         self.0.compiled().await;
         super::report(&self.0, move |host| {
             let comparison =

@@ -200,7 +200,7 @@ impl Insights for Analyses {
         &self,
         request: Request<CheckExperimentRequest>,
     ) -> Reply<ExperimentCheck> {
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
         let parsed = name(&request.name, Collection::Experiments, "name")?;
         let lift = inside("minimum_effect", request.minimum_effect, 0.02, 100.0)?;
         let environment = parsed.environment.to_owned();
@@ -211,7 +211,8 @@ impl Insights for Analyses {
 
         // Every experiment of the environment is looked through.
         let found = self.host.beside(move || {
-            let mut found = check(&host.replica.copy(), &environment, &id, lift)?;
+            let sees = |flag: &str| super::sees(&extensions, flag);
+            let mut found = check(&host.replica.copy(), &environment, &id, lift, &sees)?;
             found
                 .points
                 .extend(obstacles::points_with(&host, &gathered, &environment, &id));

@@ -19,6 +19,7 @@ use featureops_serving::host::Host;
 use featureops_state::State;
 use tonic::{Request, Response};
 
+use crate::services::sight::Sight;
 use crate::services::{get, written};
 
 /// The service.
@@ -27,16 +28,19 @@ pub struct Layers(pub Arc<Host>);
 #[tonic::async_trait]
 impl LayerService for Layers {
     async fn get_layer(&self, request: Request<GetLayerRequest>) -> Reply<Layer> {
-        get(
+        let sight = Sight::of(request.extensions());
+        let found = get(
             &self.0,
             &request.get_ref().name,
             Collection::Layers,
             State::layer,
-        )
+        )?;
+        Ok(found.map(|layer| self.0.replica.read(|state| sight.layer(state, layer))))
     }
 
     async fn list_layers(&self, request: Request<ListLayersRequest>) -> Reply<ListLayersResponse> {
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
+        let sight = Sight::of(&extensions);
         let environment = super::parent(&request.parent)?;
         let page = Page::of(
             request.page_size,
@@ -45,14 +49,21 @@ impl LayerService for Layers {
         )?;
 
         let read = |after: &str, limit| {
-            self.0
-                .replica
-                .read(|state| state.layers(environment, after, limit))
+            self.0.replica.read(|state| {
+                let listed = state.layers(environment, after, limit).into_iter();
+                Vec::from_iter(listed.map(|layer| sight.layer(state, layer)))
+            })
         };
 
-        let (layers, next_page_token) = page.read(read, |layer| {
-            id_of(&layer.name, Collection::Layers).to_owned()
-        });
+        let private = self
+            .0
+            .replica
+            .read(|state| sight.private_layers(state, environment));
+        let (layers, next_page_token) = page.read_where(
+            read,
+            |layer| id_of(&layer.name, Collection::Layers).to_owned(),
+            |layer| !private.contains(&layer.name),
+        );
         Ok(Response::new(ListLayersResponse {
             layers,
             next_page_token,
@@ -93,19 +104,22 @@ impl LayerService for Layers {
     }
 
     async fn get_holdout(&self, request: Request<GetHoldoutRequest>) -> Reply<Holdout> {
-        get(
+        let sight = Sight::of(request.extensions());
+        let found = get(
             &self.0,
             &request.get_ref().name,
             Collection::Holdouts,
             State::holdout,
-        )
+        )?;
+        Ok(found.map(|holdout| self.0.replica.read(|state| sight.holdout(state, holdout))))
     }
 
     async fn list_holdouts(
         &self,
         request: Request<ListHoldoutsRequest>,
     ) -> Reply<ListHoldoutsResponse> {
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
+        let sight = Sight::of(&extensions);
         let environment = super::parent(&request.parent)?;
         let page = Page::of(
             request.page_size,
@@ -114,9 +128,10 @@ impl LayerService for Layers {
         )?;
 
         let read = |after: &str, limit| {
-            self.0
-                .replica
-                .read(|state| state.holdouts(environment, after, limit))
+            self.0.replica.read(|state| {
+                let listed = state.holdouts(environment, after, limit).into_iter();
+                Vec::from_iter(listed.map(|holdout| sight.holdout(state, holdout)))
+            })
         };
 
         let (holdouts, next_page_token) = page.read(read, |holdout| {

@@ -44,6 +44,7 @@ mod reach;
 pub(crate) mod rollout;
 pub mod schedule;
 pub mod segment;
+pub(crate) mod sight;
 pub mod stale;
 pub mod summary;
 pub(crate) mod team;
@@ -150,5 +151,5 @@ async fn report<T: Send + 'static>(
 
 /// Whether the caller's token, if there is one, covers this flag.
 fn sees(extensions: &tonic::Extensions, flag: &str) -> bool {
-    granted(extensions).is_none_or(|grant| grant.covers_flag(flag))
+    sight::Sight::of(extensions).sees(flag)
 }

@@ -151,10 +151,11 @@ impl ScheduleService for Schedules {
                 .read(|state| state.schedules(environment, after, limit, flag, finished))
         };
 
-        let (mut schedules, next_page_token) = page.read(read, |schedule| {
-            id_of(&schedule.name, Collection::Schedules).to_owned()
-        });
-        schedules.retain(|schedule| super::sees(&extensions, &schedule.flag));
+        let (mut schedules, next_page_token) = page.read_where(
+            read,
+            |schedule| id_of(&schedule.name, Collection::Schedules).to_owned(),
+            |schedule| super::sees(&extensions, &schedule.flag),
+        );
         self.0
             .replica
             .read(|state| add_reasons(&mut schedules, state, environment));

@@ -27,6 +27,7 @@ use prost::Message as _;
 use prost_types::Struct;
 use tonic::{Request, Response, Status};
 
+use crate::services::sight::Sight;
 use crate::services::{get, written};
 
 /// The service.
@@ -35,19 +36,22 @@ pub struct Segments(pub Arc<Host>);
 #[tonic::async_trait]
 impl SegmentService for Segments {
     async fn get_segment(&self, request: Request<GetSegmentRequest>) -> Reply<Segment> {
-        get(
+        let sight = Sight::of(request.extensions());
+        let found = get(
             &self.0,
             &request.get_ref().name,
             Collection::Segments,
             State::segment_with_users,
-        )
+        )?;
+        Ok(found.map(|segment| sight.segment(segment)))
     }
 
     async fn list_segments(
         &self,
         request: Request<ListSegmentsRequest>,
     ) -> Reply<ListSegmentsResponse> {
-        let request = request.into_inner();
+        let (_, extensions, request) = request.into_parts();
+        let sight = Sight::of(&extensions);
         let environment = super::parent(&request.parent)?;
         let page = Page::of(
             request.page_size,
@@ -60,7 +64,7 @@ impl SegmentService for Segments {
                 let listed = state.segments(environment, after, limit);
                 let with_users = |segment: &Segment| {
                     let id = id_of(&segment.name, Collection::Segments);
-                    state.segment_with_users(environment, id)
+                    Some(sight.segment(state.segment_with_users(environment, id)?))
                 };
                 listed.iter().filter_map(with_users).collect::<Vec<_>>()
             })

@@ -18,6 +18,8 @@ use featureops_state::store::{
 };
 use tonic::{Request, Response, Status};
 
+use super::sight::Sight;
+
 pub(crate) struct Teams(pub Arc<Host>);
 
 fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Status> {
@@ -31,23 +33,25 @@ fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Status> {
     }
 }
 
-/// Lists each person once, in the spelling that comes first. Whoever then takes that name off the list removes the person.
+/// Lists each person once, by their address if both spellings are there. Whoever takes that name off the list removes the person.
 fn without_repeats(mut team: Team) -> Team {
     for people in [&mut team.members, &mut team.reviewers] {
+        let addresses = people.iter().filter(|person| person.contains('@'));
+        let with_address: BTreeSet<String> = addresses.map(|address| stored_id(address)).collect();
         let mut ids = BTreeSet::new();
-        people.retain(|person| ids.insert(stored_id(person)));
+        people.retain(|person| !with_address.contains(person) && ids.insert(stored_id(person)));
     }
     team
 }
 
 /// With their output fields.
-fn teams(state: &State) -> Vec<Team> {
+fn teams(state: &State, sight: Sight<'_>) -> Vec<Team> {
     let environments = state.environments();
     let mut keys = BTreeMap::<&str, BTreeSet<&str>>::new();
     for flag in environments
         .iter()
         .flat_map(|id| state.environment_flags(id))
-        .filter(|record| !record.archived && !record.team.is_empty())
+        .filter(|record| !record.archived && !record.team.is_empty() && sight.sees(&record.flag))
     {
         keys.entry(&flag.team).or_default().insert(&flag.flag);
     }
@@ -69,10 +73,14 @@ fn teams(state: &State) -> Vec<Team> {
 
 #[tonic::async_trait]
 impl TeamService for Teams {
-    async fn list_teams(&self, _: Request<v1::ListTeamsRequest>) -> Reply<v1::ListTeamsResponse> {
-        super::report(&self.0, |host| {
+    async fn list_teams(
+        &self,
+        request: Request<v1::ListTeamsRequest>,
+    ) -> Reply<v1::ListTeamsResponse> {
+        let (_, extensions, _) = request.into_parts();
+        super::report(&self.0, move |host| {
             Ok(v1::ListTeamsResponse {
-                teams: teams(&host.replica.copy()),
+                teams: teams(&host.replica.copy(), Sight::of(&extensions)),
             })
         })
         .await
@@ -97,7 +105,7 @@ impl TeamService for Teams {
 
         let command = put_record(CLUSTER, id_of(&team.name, "team.name")?, &team, &etag);
         let answer = |state: &State, done: &Done| {
-            teams(state)
+            teams(state, Sight::new(from.grant.as_ref()))
                 .into_iter()
                 .find(|listed_team| listed_team.name == done.name)
         };

@@ -13,6 +13,7 @@ use featureops_state::{FEATURE_LEVEL, State};
 use tonic::{Request, Response};
 
 use crate::services::person;
+use crate::services::sight::Sight;
 use crate::upgrade;
 
 const MAX_EFFECTS: usize = 200;
@@ -20,8 +21,9 @@ const MAX_EFFECTS: usize = 200;
 /// The service.
 pub struct Upgrades(pub Arc<Host>);
 
-fn plan(state: &State, members: Vec<Surveyed>, is_led: bool) -> UpgradePlan {
+fn plan(state: &State, members: Vec<Surveyed>, is_led: bool, sight: Sight<'_>) -> UpgradePlan {
     let mut effects = upgrade::effects::of(state);
+    effects.retain(|effect| sight.sees_resource(state, &effect.name));
     let left_out = effects.len().saturating_sub(MAX_EFFECTS);
     effects.truncate(MAX_EFFECTS);
     UpgradePlan {
@@ -33,7 +35,10 @@ fn plan(state: &State, members: Vec<Surveyed>, is_led: bool) -> UpgradePlan {
 
 #[tonic::async_trait]
 impl UpgradeService for Upgrades {
-    async fn get_upgrade_plan(&self, _: Request<GetUpgradePlanRequest>) -> Reply<UpgradePlan> {
+    async fn get_upgrade_plan(
+        &self,
+        request: Request<GetUpgradePlanRequest>,
+    ) -> Reply<UpgradePlan> {
         let health = self.0.replica.health();
         if let Some(why) = health
             .excluded
@@ -45,7 +50,11 @@ impl UpgradeService for Upgrades {
         }
         let members = self.0.replica.member().survey().await;
         let is_led = self.0.replica.health().missing.is_none();
-        let plan = self.0.replica.read(|state| plan(state, members, is_led));
+        let sight = Sight::of(request.extensions());
+        let plan = self
+            .0
+            .replica
+            .read(|state| plan(state, members, is_led, sight));
         Ok(Response::new(plan))
     }
 
@@ -57,9 +66,10 @@ impl UpgradeService for Upgrades {
         replica.current().await?;
 
         let members = replica.member().survey().await;
+        let sight = Sight::new(from.grant.as_ref());
         let level = request.feature_level;
         if (1..=replica.read(State::feature_level)).contains(&level) {
-            let plan = replica.read(|state| plan(state, members, true));
+            let plan = replica.read(|state| plan(state, members, true, sight));
             return Ok(Response::new(plan));
         }
         if level != FEATURE_LEVEL {
@@ -71,7 +81,7 @@ impl UpgradeService for Upgrades {
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
         let raised = self
             .0
-            .write(write, |state, _| Some(plan(state, members, true)))
+            .write(write, |state, _| Some(plan(state, members, true, sight)))
             .await?;
 
         Ok(Response::new(raised))

@@ -289,6 +289,17 @@ fn replacements(values: &Struct, given: &Struct) -> Vec<ExplainStep> {
     names.filter(|name| is_replaced(name)).map(step).collect()
 }
 
+/// Of a prerequisite outside the caller's scope, leaves only whether it is met. The flag's own answer tells that much.
+fn hide_other_flags(steps: &mut [ExplainStep], grant: &Grant) {
+    for step in steps {
+        let prerequisite = step.subject.strip_prefix("prerequisite ");
+        if prerequisite.is_some_and(|flag| !grant.covers_flag(flag)) {
+            let finding = if step.matched { "is met" } else { "is not met" };
+            finding.clone_into(&mut step.finding);
+        }
+    }
+}
+
 /// Checks the caller's scope and the request, completes its context from the overlay, and returns the expected type.
 fn validate(
     host: &Host,
@@ -454,6 +465,9 @@ impl EvaluationService for Evaluations {
 
         let evaluation = explanation.evaluation;
         steps.extend(explanation.steps);
+        if let Some(grant) = granted(&extensions) {
+            hide_other_flags(&mut steps, grant);
+        }
         Ok(Response::new(ExplainResponse {
             evaluation: Some(response(
                 &self.0,

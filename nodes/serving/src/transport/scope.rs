@@ -13,7 +13,6 @@ use featureops_core::access::grant::{Grant, granted};
 use featureops_core::access::rules::{self, At, Flags, Rule};
 use featureops_core::refusal;
 use featureops_proto::internal::names;
-use featureops_proto::{Collection, Name};
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, Value};
 use tonic::Status;
 
@@ -158,13 +157,12 @@ fn fits(
         match rule.flags {
             Flags::Any | Flags::Left => {}
             Flags::All => grant.check_all_flags()?,
-            Flags::In(field) => grant.check_flag(&text(message, field))?,
-            Flags::ByName if grant.flag_prefix().is_empty() => {}
-            // A missing resource has no flag; its handler reports that.
-            Flags::ByName => {
-                if let Some(flag) = flag_of(host, &name) {
-                    grant.check_flag(&flag)?;
-                }
+            Flags::ByName => check_flags_of(host, grant, &name)?,
+            Flags::In(field) => {
+                grant.check_flag(&text(message, field))?;
+
+                // The resource may exist already, with another flag than the request gives it.
+                check_flags_of(host, grant, &name)?;
             }
         }
     }
@@ -181,30 +179,14 @@ fn text(message: &DynamicMessage, field: &str) -> String {
     }
 }
 
-/// The id of the flag that a resource is, or is about.
-fn flag_of(host: &Host, name: &str) -> Option<String> {
-    let is = |collection| Name::parse(name, collection).ok();
-    if let Ok((_, flag)) = featureops_state::rollouts::parse_name(name) {
-        return Some(flag.to_owned());
+/// Checks the flags that a resource is, or is about. A missing resource has none, and its handler reports that.
+fn check_flags_of(host: &Host, grant: &Grant, name: &str) -> Result<(), Status> {
+    if grant.flag_prefix().is_empty() {
+        return Ok(());
     }
-    if let Some(flag) = is(Collection::Flags) {
-        return Some(flag.id.to_owned());
-    }
-    host.replica.read(|state| {
-        if let Some(experiment) = is(Collection::Experiments) {
-            return Some(
-                state
-                    .experiment(experiment.environment, experiment.id)?
-                    .flag,
-            );
-        }
-
-        if let Some(schedule) = is(Collection::Schedules) {
-            return Some(state.schedule(schedule.environment, schedule.id)?.flag);
-        }
-        let decision = is(Collection::Decisions)?;
-        state
-            .decision(decision.environment, decision.id.parse().ok()?)
-            .map(|decision| decision.flag)
-    })
+    let flags = host.replica.read(|state| state.flags_of_resource(name));
+    flags
+        .iter()
+        .flatten()
+        .try_for_each(|flag| grant.check_flag(flag))
 }

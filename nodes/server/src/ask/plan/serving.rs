@@ -4,7 +4,6 @@
 //! rollout with a later start, an end time or several audiences becomes schedules, and its guardrails stay on the flag.
 
 use featureops_automation::guard::defaults;
-use featureops_core::access::grant;
 use featureops_core::targeting::edit::first_stage;
 use featureops_core::targeting::share::ALL;
 use featureops_core::targeting::timeline::Timeline;
@@ -640,14 +639,12 @@ impl Planner<'_> {
             let Some(other) = self.caller.flag(&needed.flag) else {
                 continue;
             };
-            if grant::check(self.caller.grant(), &self.caller.environment, &needed.flag).is_ok() {
-                let variants = needed.variants.join(" or ");
-                let serving = crate::ask::describe::serving(&other, self.caller.now());
-                self.notes.push(format!(
-                    "The shares hold only for users who get {variants} from {}, which serves: {serving}.",
-                    needed.flag
-                ));
-            }
+            let variants = needed.variants.join(" or ");
+            let serving = crate::ask::describe::serving(&other, self.caller.now());
+            self.notes.push(format!(
+                "The shares hold only for users who get {variants} from {}, which serves: {serving}.",
+                needed.flag
+            ));
         }
     }
 

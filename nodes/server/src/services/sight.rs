@@ -1,0 +1,143 @@
+//! What a token that is limited to some flags sees of the resources that all flags share.
+//!
+//! The access table refuses requests about other flags. An answer to any other request passes through here if it can name one.
+
+use std::sync::Arc;
+
+use featureops_analysis::run::stem_of;
+use featureops_core::access::grant::{Grant, granted};
+use featureops_proto::v1::consequence::Code;
+use featureops_proto::v1::{ChangeReview, Consequence, Consequences, Holdout, Layer, Segment};
+use featureops_proto::{Collection, Name};
+use featureops_state::State;
+use featureops_text::format::key_of;
+use featureops_text::internal::consequences::warnings;
+use tonic::Extensions;
+
+use crate::changes::evidence::{CHECK_DEPENDENTS, dependents_warning};
+
+/// The flags that a caller may see. It holds a grant only if that is limited to some flags.
+#[derive(Clone, Copy)]
+pub struct Sight<'a>(Option<&'a Arc<Grant>>);
+
+impl<'a> Sight<'a> {
+    pub fn new(grant: Option<&'a Arc<Grant>>) -> Self {
+        Self(grant.filter(|grant| !grant.flag_prefix().is_empty()))
+    }
+
+    pub fn of(extensions: &'a Extensions) -> Self {
+        Self::new(granted(extensions))
+    }
+
+    pub const fn is_limited(self) -> bool {
+        self.0.is_some()
+    }
+
+    /// Takes a flag's key or its name.
+    pub fn sees(self, flag: &str) -> bool {
+        self.0.is_none_or(|grant| grant.covers_flag(flag))
+    }
+
+    /// Whether a resource, such as an experiment, belongs only to flags in sight.
+    pub fn sees_resource(self, state: &State, name: &str) -> bool {
+        !self.is_limited()
+            || state
+                .flags_of_resource(name)
+                .is_some_and(|flags| flags.iter().all(|flag| self.sees(flag)))
+    }
+
+    pub fn segment(self, mut segment: Segment) -> Segment {
+        segment.used_by_flags.retain(|flag| self.sees(flag));
+        segment
+    }
+
+    /// Its free share stays, because the caller's experiments must fit into that.
+    pub fn layer(self, state: &State, mut layer: Layer) -> Layer {
+        layer
+            .occupants
+            .retain(|occupant| self.sees_resource(state, &occupant.experiment));
+        layer
+    }
+
+    /// The names of the layers that `experiment run --share` has named after an experiment out of sight. Lists leave them out.
+    pub fn private_layers(self, state: &State, environment: &str) -> Vec<String> {
+        if !self.is_limited() {
+            return Vec::new();
+        }
+
+        let experiments = state.experiments(environment, "", usize::MAX);
+        let is_used_in_sight = |layer: &str| {
+            let mut all = experiments.iter();
+            all.any(|experiment| experiment.layer == layer && self.sees(&experiment.flag))
+        };
+        experiments
+            .iter()
+            .filter(|experiment| {
+                experiment
+                    .layer
+                    .starts_with(&stem_of(key_of(&experiment.name)))
+            })
+            .filter(|experiment| !is_used_in_sight(&experiment.layer))
+            .map(|experiment| Name::format(environment, Collection::Layers, &experiment.layer))
+            .collect()
+    }
+
+    pub fn holdout(self, state: &State, mut holdout: Holdout) -> Holdout {
+        holdout
+            .experiments
+            .retain(|experiment| self.sees_resource(state, experiment));
+        holdout.held_variants.retain(|flag, _| self.sees(flag));
+        holdout
+    }
+
+    /// Those that tell of a flag out of sight are only counted, so that the caller knows that the write disturbs something.
+    pub fn consequences(self, mut consequences: Consequences) -> Consequences {
+        let count = consequences.findings.len();
+        consequences
+            .findings
+            .retain(|finding| self.sees_consequence(finding));
+
+        let hidden = u32::try_from(count - consequences.findings.len()).unwrap_or(u32::MAX);
+        consequences.left_out = consequences.left_out.saturating_add(hidden);
+        consequences
+    }
+
+    fn sees_consequence(self, finding: &Consequence) -> bool {
+        let sees_cause = match (finding.code(), finding.cause.as_str()) {
+            // The memory of past experiments is about all flags.
+            (Code::RepeatsLoss, _) => !self.is_limited(),
+            (_, "prerequisite" | "schedule_ahead" | "ramp_ahead") => {
+                finding.names.last().is_none_or(|flag| self.sees(flag))
+            }
+            _ => true,
+        };
+        sees_cause && (finding.flag.is_empty() || self.sees(&finding.flag))
+    }
+
+    /// A review is stored for all of its readers, so it is narrowed for each of them.
+    pub fn review(self, review: &mut ChangeReview) {
+        if review.dependent_flags.iter().any(|flag| !self.sees(flag)) {
+            review.dependent_flags.retain(|flag| self.sees(flag));
+            review
+                .warnings
+                .retain(|warning| !warning.starts_with(CHECK_DEPENDENTS));
+            if !review.dependent_flags.is_empty() {
+                let names = review.dependent_flags.join(", ");
+                review.warnings.push(dependents_warning(&names));
+            }
+        }
+
+        if !self.is_limited() {
+            return;
+        }
+        if let Some(all) = review.consequences.take() {
+            let earlier = warnings(&all);
+            let visible = self.consequences(all);
+            let mut lines = warnings(&visible);
+            review.warnings.retain(|warning| !earlier.contains(warning));
+            lines.append(&mut review.warnings);
+            review.warnings = lines;
+            review.consequences = Some(visible);
+        }
+    }
+}
