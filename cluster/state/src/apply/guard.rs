@@ -40,11 +40,11 @@ struct Step {
     weights: Vec<u32>,
     /// The flag's new definition, if it changes.
     definition: Option<Flag>,
-    hold: Hold,
+    hold: PauseChange,
 }
 
 /// How a decision changes the guard's pause of traffic increases.
-enum Hold {
+enum PauseChange {
     Unchanged,
     Begins,
     Ends,
@@ -99,9 +99,11 @@ impl State {
 
         let status = match plan.autonomy {
             // The owner only undoes its own hold.
-            _ if matches!(step.hold, Hold::Ends) => Status::Applied,
+            _ if matches!(step.hold, PauseChange::Ends) => Status::Applied,
             // These move no traffic, or only take back the owner's own step back.
-            _ if matches!(step.hold, Hold::Course) && step.action == GuardAction::Unspecified => {
+            _ if matches!(step.hold, PauseChange::Course)
+                && step.action == GuardAction::Unspecified =>
+            {
                 Status::Applied
             }
             AutonomyLevel::Unspecified | AutonomyLevel::A0Off => {
@@ -307,7 +309,7 @@ impl State {
                     action,
                     weights,
                     definition,
-                    hold: Hold::Course,
+                    hold: PauseChange::Course,
                 },
             ));
         }
@@ -317,9 +319,9 @@ impl State {
             let progress = &plan.progress;
             let is_held = progress.held_ms != 0 || !progress.paused_ramps.is_empty();
             let hold = if action == GuardAction::Hold {
-                Hold::Begins
+                PauseChange::Begins
             } else if is_release && is_held && progress.action() <= GuardAction::Hold {
-                Hold::Ends
+                PauseChange::Ends
             } else {
                 return stale(decision, "the flag has no hold that its owner may end");
             };
@@ -387,7 +389,7 @@ impl State {
                 action,
                 weights,
                 definition,
-                hold: Hold::Unchanged,
+                hold: PauseChange::Unchanged,
             },
         ))
     }
@@ -424,12 +426,12 @@ impl State {
         let variant = decision.variant.clone();
         let has_clocks = !self.is_below_current_level();
         match step.hold {
-            Hold::Course => return self.take_course(ctx, number, step.definition, effects),
-            Hold::Ends if !has_clocks => self.restart_watch(ctx.now_ms, &flag),
-            Hold::Begins if !has_clocks => {
+            PauseChange::Course => return self.take_course(ctx, number, step.definition, effects),
+            PauseChange::Ends if !has_clocks => self.restart_watch(ctx.now_ms, &flag),
+            PauseChange::Begins if !has_clocks => {
                 self.store_paused_ramps(&flag, plan.control(), ctx.now_ms);
             }
-            Hold::Unchanged | Hold::Begins | Hold::Ends => {}
+            PauseChange::Unchanged | PauseChange::Begins | PauseChange::Ends => {}
         }
 
         let hold_ms = if step.action == GuardAction::Hold {
@@ -447,12 +449,12 @@ impl State {
             .hold_until_ms
             .max(ctx.now_ms.saturating_add(hold_ms));
         match step.hold {
-            Hold::Unchanged | Hold::Course => {}
-            Hold::Begins => {
+            PauseChange::Unchanged | PauseChange::Course => {}
+            PauseChange::Begins => {
                 progress.held_ms = ctx.now_ms;
                 progress.hold_until_ms = ctx.now_ms.saturating_add(UNTIL_RELEASED_MS);
             }
-            Hold::Ends => super::guard_hold::end(progress),
+            PauseChange::Ends => super::guard_hold::end(progress),
         }
 
         if step.action == GuardAction::StepDown {

@@ -284,8 +284,7 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         ctx.require_human("resuming a flag")?;
         let key = self.live_flag(&c.name)?;
-        if self.has_only_left_pause(&key) {
-            self.end_left_pause(ctx, &key);
+        if self.end_unwatched_pauses(ctx, &key) {
             self.change_flag(ctx, &key, Change::Other(ChangeKind::Resume.as_str()), "");
             effects.push(flag_changed(&key));
         } else {

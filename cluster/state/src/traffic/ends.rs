@@ -6,7 +6,7 @@
 use featureops_proto::v1::Decision;
 use featureops_proto::v1::decision::Action;
 
-use super::Hold;
+use super::{Hold, HoldEnd};
 use crate::State;
 use crate::apply::Context;
 use crate::effect::Effect;
@@ -72,16 +72,27 @@ impl State {
         }
     }
 
-    /// Whether such a hold is all that resuming the flag would end.
-    pub(crate) fn has_only_left_pause(&self, flag: &Key) -> bool {
-        !self.is_below_current_level()
-            && self.has_hold(flag, |hold| hold == Hold::LeftPause)
-            && !self.has_hold(flag, |hold| {
-                matches!(hold, Hold::KillSwitch | Hold::Rollback)
-            })
+    /// Ends the pauses that no guardrail can end, unless the flag is rolled back. Returns whether there were any.
+    pub(crate) fn end_unwatched_pauses(&mut self, ctx: &Context, flag: &Key) -> bool {
+        let holds = self.holds(&flag.0, &flag.1);
+        let awaits_person = |kinds: &[Hold]| {
+            holds
+                .iter()
+                .any(|active| kinds.contains(&active.hold) && active.end == HoldEnd::Person)
+        };
+        if self.is_below_current_level() || awaits_person(&[Hold::KillSwitch, Hold::Rollback]) {
+            return false;
+        }
+
+        let is_paused_while_off = awaits_person(&[Hold::Pause, Hold::Blindness]);
+        if is_paused_while_off {
+            self.reset_guard(ctx, flag);
+        }
+        self.end_left_pause(ctx, flag);
+        is_paused_while_off || awaits_person(&[Hold::LeftPause])
     }
 
-    /// Ends such a hold, if a person gives the command.
+    /// Ends a hold that has outlasted its guardrail, if a person gives the command.
     pub(crate) fn end_left_pause(&mut self, ctx: &Context, flag: &Key) {
         let progress = self
             .flags

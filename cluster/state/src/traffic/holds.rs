@@ -265,8 +265,12 @@ impl State {
         } else {
             Hold::Pause
         };
+        // A guardrail does not judge a flag that is off, so it cannot end its pause.
+        let is_off = record.definition.iter().any(|served| served.disabled);
         let end = if progress.held_ms == 0 {
             HoldEnd::Time(until_ms)
+        } else if is_off {
+            HoldEnd::Person
         } else {
             HoldEnd::Guardrail
         };

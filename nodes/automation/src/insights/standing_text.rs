@@ -300,7 +300,10 @@ fn hold_step(standing: &Standing, flag: &str, active: &ActiveHold) -> String {
         }
         (Hold::Archived, HoldEnd::TurnedOn) => barrier_step(standing, &Barrier::Archived),
         (_, HoldEnd::TurnedOn) => barrier_step(standing, &Barrier::Off),
-        (Hold::KillSwitch | Hold::Rollback | Hold::LeftPause, HoldEnd::Person) => format!(
+        (
+            Hold::KillSwitch | Hold::Rollback | Hold::LeftPause | Hold::Pause | Hold::Blindness,
+            HoldEnd::Person,
+        ) => format!(
             "After the fix, run {}.",
             run(format!("resume {flag} --reason TEXT"))
         ),
