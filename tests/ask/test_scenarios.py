@@ -80,7 +80,7 @@ class Scenarios(unittest.TestCase):
         resumed = self.node.read("flag get dark-mode")
         self.assertEqual((resumed.get("trip"), resumed["rules"]), (None, flag["rules"]))
 
-    def test_stages_stop_after_a_manual_edit_or_trip(self) -> None:
+    def test_stages_fail_after_a_manual_edit_and_wait_for_a_trip(self) -> None:
         keys = ("banner", "sidebar", "wishlist")
         stages = []
         for key in keys:
@@ -95,20 +95,25 @@ class Scenarios(unittest.TestCase):
         self.node.read("trip wishlist --reason errors")
         before = {key: self.node.read(f"flag get {key}")["rules"] for key in keys}
 
-        # The planned stages are days away, so they are created here with earlier times, although most will fail.
+        # The planned stages are days away, so they are created here with earlier times, although some will fail.
         self.node.confirms = True
         for stage in stages:
             stage["time"] = (datetime.now(UTC) + timedelta(seconds=3)).isoformat()
             self.assertIn("name", answer_to(self.node, "ScheduleService/CreateSchedule", schedule=stage))
-        wait_for(
-            "the stages", lambda: not answer_to(self.node, "ScheduleService/ListSchedules", parent=PARENT)["schedules"]
-        )
 
-        states = [answer_to(self.node, "ScheduleService/GetSchedule", name=stage["name"])["state"] for stage in stages]
-        self.assertEqual(states, ["DONE"] * 3 + ["FAILED"] * 6)
+        def pending() -> list[str]:
+            schedules = answer_to(self.node, "ScheduleService/ListSchedules", parent=PARENT)["schedules"]
+            return [schedule["flag"] for schedule in schedules]
+
+        wait_for("the stages that nothing holds", lambda: pending() == ["wishlist"] * 3)
         self.assertEqual(self.node.read("flag get banner")["rules"][0]["variant"], "on")
         for key in keys[1:]:
             self.assertEqual(self.node.read(f"flag get {key}")["rules"], before[key])
+
+        self.node.read("resume wishlist --reason fixed --yes")
+        wait_for("the held stages", lambda: not pending())
+        states = [answer_to(self.node, "ScheduleService/GetSchedule", name=stage["name"])["state"] for stage in stages]
+        self.assertEqual(states, ["DONE"] * 3 + ["FAILED"] * 3 + ["DONE"] * 3)
 
     def test_advice_and_variations(self) -> None:
         advice = ask(self.node, "How can we improve checkout conversion?")

@@ -711,8 +711,26 @@ impl<'a> Company<'a> {
         self.story.wait(Duration::from_secs(1));
     }
 
+    /// Ends the holds that would delay a step, because the reference runs each step at its time.
+    fn end_holds_before(&mut self, due: i64) -> Checked {
+        for team in 0..self.teams.len() {
+            let production = &self.teams[team].production;
+            if production.next_due() != Some(due) {
+                continue;
+            }
+            if production.table.has_prerequisite && !self.meets_prerequisite {
+                self.act(team, Action::SetPrerequisiteFlag(true))?;
+            }
+            if self.teams[team].is_tripped {
+                self.act(team, Action::Resume)?;
+            }
+        }
+        Ok(())
+    }
+
     fn await_schedules(&mut self, until: i64) -> Checked {
         while let Some(due) = self.next_due().filter(|due| *due <= until) {
+            self.end_holds_before(due)?;
             self.jump_to(due);
             self.compare()?;
         }

@@ -254,6 +254,7 @@ fn a_schedule_without_an_intent_does_what_was_reviewed_or_fails_visibly() {
         let replaced = schedule("replaced", &format!("{ITALY} --at +1h"));
         operator.run(r#"flag set replaced --update --rule 'country = "ES" -> off' --yes"#);
         let gated = schedule("gated", "--at +1h");
+        operator.run("flag on wallet");
         operator.run("flag set gated --update --prerequisite wallet=on --yes");
         let raised = schedule("raised", "--share 30% --until +3h");
         operator.run("flag on raised --yes");
