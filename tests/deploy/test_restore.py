@@ -95,13 +95,14 @@ class Ramps(unittest.TestCase):
         node.run(f"backup create {node.folder}/one.fobackup")
         node.kill()
 
-        def ramp_start() -> float:
+        def clock() -> dict[str, Any]:
             (rule,) = node.read("flag get cart")["rules"]
-            return datetime.fromisoformat(rule["ramp"]["startTime"]).timestamp()
+            return rule["ramp"].get("clock") or {}
 
+        backup_time = time.time()
         Client().run(f"restore {node.folder}/one.fobackup --data {node.folder}/restored")
         node.options = ["--data=restored"]
         node.start()
-        self.assertGreater(ramp_start(), time.time() + 300 * 86_400)
+        self.assertLessEqual(datetime.fromisoformat(clock()["stopTime"]).timestamp(), backup_time)
         node.run("freeze remove 1")
-        self.assertLess(ramp_start(), time.time() + 60)
+        self.assertFalse(clock().get("stopTime"))

@@ -87,6 +87,13 @@ class Flag:
     def rule(self) -> Any:
         return self.client.call("FlagService/GetFlag", {"name": f"environments/{self.environment}/flags/f"})["rules"][0]
 
+    def clock(self) -> Any:
+        """The clock of its ramp."""
+        return self.rule()["ramp"].get("clock") or {}
+
+    def is_ramp_held(self) -> bool:
+        return bool(self.clock().get("stopTime"))
+
     def rollback(self) -> str:
         """The status of its rollback, or nothing."""
         return next((one["status"] for one in self.listed("Decision") if one["action"] == "TRIP"), "")
@@ -225,7 +232,7 @@ def missing_data(cluster: Cluster, stack: ExitStack) -> None:
     flag = Flag(cluster, "production", "api_seconds.error")
     flag.client.run(f"webhook create ops --url http://127.0.0.1:{server.server_port}/")
     flag.serve(f'always -> ramp on from 25% at "{stamp(0)}" to 100% at "{stamp(1_000)}" else off')
-    wait_for("the hold", lambda: "split" in flag.rule() and "guardrail.no_data" in dict(received))
+    wait_for("the hold", lambda: flag.is_ramp_held() and "guardrail.no_data" in dict(received))
     assert dict(received)["guardrail.no_data"].startswith(cluster.read("cluster status")["cluster"])
     assert flag.status()["state"] == "no_data" and "no data" in flag.client.run("guardrail list")
     doctor = cluster.attempt("doctor")
@@ -237,38 +244,38 @@ def missing_data(cluster: Cluster, stack: ExitStack) -> None:
         time.sleep(0.2)
 
     flag.send([one | {"name": f"GET /orders/{n}"} for n, one in enumerate(requests("on", 1_100))], int(time.time()))
-    wait_for("the release", lambda: "ramp" in flag.rule() and flag.status()["state"] == "watching", step)
+    wait_for("the release", lambda: not flag.is_ramp_held() and flag.status()["state"] == "watching", step)
     assert "over_limit" in flag.client.run("guardrail list")
 
     # Without data the ramp is soon held again, so the node is killed right after data has arrived.
     step()
-    wait_for("the ramp to run", lambda: "ramp" in flag.rule(), step)
-    end = flag.rule()["ramp"]["endTime"]
+    wait_for("the ramp to run", lambda: not flag.is_ramp_held(), step)
+    delay = int(flag.clock().get("delaySeconds", 0))
     cluster.nodes[1].kill()
     time.sleep(11)
     cluster.nodes[1].start(wait=False)
     cluster.run("flag list", attempts=60)
     wait_for("the ramp to be postponed", lambda: "no guardrail watched it" in flag.client.run("audit list -o json"))
-    wait_for("the ramp to go on", lambda: flag.rule().get("ramp", {}).get("endTime", end) > end, step)
+    wait_for("the ramp to go on", lambda: int(flag.clock().get("delaySeconds", 0)) >= delay + 11, step)
 
 
 def fast_ramp(cluster: Cluster, _: ExitStack) -> None:
     """A fast ramp without data is held before the data counts as missing, and goes on with the data."""
     flag = Flag(cluster, "production", "api_seconds.error")
     flag.serve(f'always -> ramp on from 0% at "{stamp(2)}" to 100% at "{stamp(22)}" else off')
-    wait_for("the hold", lambda: "split" in flag.rule())
+    wait_for("the hold", flag.is_ramp_held)
     inputs = flag.client.call("DecisionService/GetDecision", {"name": flag.listed("Decision")[0]["name"]})["guard"][
         "inputs"
     ]
     assert [one["problem"] for one in inputs["coverage"]] == ["WARMING_UP"], inputs
     wait_for("the alarm", lambda: flag.status()["state"] == "no_data")
-    assert "split" in flag.rule()
+    assert flag.is_ramp_held()
 
     def step() -> None:
         flag.keep_up(lambda: calls("on", 30, 0) + calls("off", 170, 0))
         time.sleep(0.2)
 
-    wait_for("the release", lambda: "ramp" in flag.rule(), step)
+    wait_for("the release", lambda: not flag.is_ramp_held(), step)
 
 
 def suggestions(cluster: Cluster, _: ExitStack) -> None:

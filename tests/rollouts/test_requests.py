@@ -70,9 +70,7 @@ class Requests(WorldTest):
         several = self.released("several", large_accounts(treated), "always -> split on=60%,off=40%")
         single = self.released("single", large_accounts(lambda world: treated(world)[:1]), ramp(50, 900))
         self.assertIn("very large users", self.reason(several))
-        self.until(
-            "the hold", lambda: single.guard()["state"] == "dominant_user" and "split" in single.flag()["rules"][0]
-        )
+        self.until("the hold", lambda: single.guard()["state"] == "dominant_user" and single.is_ramp_held())
         self.until("the name", lambda: f"the user is '{treated(single)[0]}'" in single.run("guardrail get f"))
         self.assertEqual(single.reductions(), [])
 
@@ -86,9 +84,7 @@ class Requests(WorldTest):
         )
         self.assertIn("100% of POST /pay failed", self.reason(route))
         self.assertIn("the p99 of requests", self.reason(tail))
-        self.until(
-            "the hold", lambda: lost.guard()["state"] == "sample_mismatch" and "split" in lost.flag()["rules"][0]
-        )
+        self.until("the hold", lambda: lost.guard()["state"] == "sample_mismatch" and lost.is_ramp_held())
 
     def test_absolute_limits_act_on_untagged_requests_and_respect_sampling(self):
         limit = "--metric server_spans.error:max=2%"

@@ -105,6 +105,9 @@ class World:
         self.requests[variant] += weight
         self.failures[variant] += weight * (failed or any(failed for _, failed in calls))
 
+    def is_ramp_held(self):
+        return bool((self.flag()["rules"][0]["ramp"].get("clock") or {}).get("stopTime"))
+
     def follow(self):
         for key in self.shares:
             flag = self.flag(key)
@@ -112,7 +115,10 @@ class World:
             if own := rule.get("ramp"):
                 start, end = (datetime.fromisoformat(own[name]).timestamp() for name in ("startTime", "endTime"))
                 low = own.get("startBasisPoints", 0)
-                points = low + (10_000 - low) * min(1, max(0, (time.time() - start) / (end - start)))
+                clock = own.get("clock") or {}
+                stop = datetime.fromisoformat(clock["stopTime"]).timestamp() if clock.get("stopTime") else time.time()
+                reached = min(time.time(), stop) - int(clock.get("delaySeconds", 0))
+                points = low + (10_000 - low) * min(1, max(0, (reached - start) / (end - start)))
             else:
                 weights = {
                     own["variant"]: own.get("weightBasisPoints", 0) for own in rule.get("split", {}).get("variants", [])

@@ -66,9 +66,13 @@ class Rollout:
         rule = f'always -> ramp plain from 40% at "{start}" to 100% at "{end}" else off'
         self.run(f"flag set {FLAG} --update --rule '{rule}'")
         self.visit_for(8)
-        assert "ramp" in self.flag()["rules"][0]
+
+        def is_held() -> bool:
+            return bool((self.flag()["rules"][0]["ramp"].get("clock") or {}).get("stopTime"))
+
+        assert not is_held()
         self.deployment.kill_service(collector)
-        self.visit_until("the hold", lambda: "split" in self.flag()["rules"][0])
+        self.visit_until("the hold", is_held)
         wait_until("the state", lambda: "no data" in self.run("guardrail list"))
         print(f"without the {collector}: {self.deployment.cluster.read('decision list')['decisions'][0]['reason']}")
 

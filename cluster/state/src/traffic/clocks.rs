@@ -212,14 +212,13 @@ impl State {
             return None;
         }
 
-        let going = with_started_ramps(definition.clone(), since_ms);
         let mut rules = definition.rules.clone();
-        for (rule, going_rule) in rules.iter_mut().zip(&going.rules) {
+        for (rule, present) in rules.iter_mut().zip(&definition.rules) {
             if let Some(Serve::Ramp(ramp)) = &mut rule.serve
                 && !ramp.is_over(since_ms)
             {
                 // No hold stops a decrease.
-                let is_increase = ramp_exposure(&going, going_rule, since_ms).may_rise();
+                let is_increase = ramp_exposure(definition, present, since_ms).may_rise();
                 let ramp_stop_ms = if is_increase { stop_ms } else { None };
                 *ramp = timed(ramp, ramp_stop_ms, self.log_time_ms());
             }
@@ -276,6 +275,9 @@ impl State {
         }
 
         let holds = self.holds_against(&flag.0, &flag.1, Mover::Ramp);
+        let is_timed = holds
+            .first()
+            .is_some_and(|active| active.until_ms().is_some());
         match holds.first().map(|active| active.hold) {
             None => "its ramp goes on until the next freeze",
             Some(Hold::Archived | Hold::Off) => "its ramp waits for the flag to be turned on",
@@ -283,7 +285,8 @@ impl State {
             Some(Hold::Reduction | Hold::StepBack | Hold::Pause | Hold::LeftPause) => {
                 "its ramp waits, because a guardrail has paused increases"
             }
-            Some(Hold::Blindness) => "its ramp waits, because no guardrail watched it",
+            Some(Hold::Blindness) if is_timed => "its ramp waits, because no guardrail watched it",
+            Some(Hold::Blindness) => "its ramp waits, because a guardrail lacks data",
             Some(Hold::Proposal) => "its ramp waits for the answer to a proposal",
             Some(Hold::Restore | Hold::Freeze) => "its ramp waits for the freeze to end",
             Some(Hold::Prerequisite) => "its ramp waits for a prerequisite",

@@ -1,6 +1,7 @@
 //! Decisions of guarded flags: fencing, autonomy, their effect on shares, and reverting them.
 
 mod bypasses;
+mod clocks;
 mod holds;
 mod losses;
 mod pauses;

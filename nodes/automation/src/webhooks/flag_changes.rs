@@ -3,11 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::flag::clear_clocks;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::Status;
 use featureops_proto::v1::{
-    AuditRecord, FlagVersionRecord, Guard, Principal, Webhook, WebhookEvent,
+    AuditRecord, Flag, FlagVersionRecord, Guard, Principal, Webhook, WebhookEvent,
 };
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
@@ -181,6 +182,15 @@ struct Entry<'a> {
     dependents: BTreeMap<String, &'a str>,
 }
 
+fn is_unedited(before: &Flag, after: &Flag) -> bool {
+    let [before, after] = [before, after].map(|flag| {
+        let mut written = flag.clone();
+        clear_clocks(&mut written.rules);
+        written
+    });
+    before == after
+}
+
 impl Entry<'_> {
     /// The events of the decisions that made the entry's versions.
     fn decision_events(&self) -> Vec<WebhookEvent> {
@@ -347,8 +357,8 @@ impl Entry<'_> {
             .find_map(|earlier| earlier.definition);
         match before {
             None if version.flag_version > 1 => None,
-            // An archived flag keeps its definition.
-            Some(before) if before == *after => None,
+            // An archived flag keeps its definition, and so does one whose ramp stops or starts.
+            Some(before) if is_unedited(&before, after) => None,
             before => Some(title::of_edit(before.as_ref(), after)),
         }
     }

@@ -146,6 +146,11 @@ fn event(version: &v1::FlagVersionRecord, older: &[v1::FlagVersionRecord]) -> St
     let was_kill_switch_on =
         last_stop.is_some_and(|stop| stop.change == ChangeKind::Trip && stop.decision.is_empty());
 
+    let is_by_clock = version
+        .principal
+        .iter()
+        .any(|author| author.kind() == v1::principal::Kind::System && author.id == "clock");
+
     let label = match kind {
         ChangeKind::Trip if version.decision.is_empty() => "Kill switch used",
         ChangeKind::Trip => "Rolled back",
@@ -154,6 +159,7 @@ fn event(version: &v1::FlagVersionRecord, older: &[v1::FlagVersionRecord]) -> St
         _ if !version.schedule.is_empty() => "Scheduled change",
         ChangeKind::Set if version.flag_version == 1 => "Created",
         ChangeKind::Set if !version.decision.is_empty() => "Changed by a decision",
+        ChangeKind::Set if is_by_clock => "Ramp stopped or started",
         ChangeKind::Set => "Edited",
         ChangeKind::Import => "Imported",
         ChangeKind::Archive => "Archived",

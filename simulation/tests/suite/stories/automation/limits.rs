@@ -1,7 +1,9 @@
 //! A level ends with what it was given for, and a revert reaches only what is still in force.
 
+use featureops_proto::v1;
 use featureops_server::config::NodeConfig;
 use featureops_simulation::story::{MINUTE, Person, SECOND, Story};
+use featureops_state::guards::shares;
 
 use crate::stories::assert_says;
 
@@ -350,13 +352,17 @@ fn a_timed_ramp_keeps_its_share_while_a_rollback_waits() {
             let rule = || operator.json("flag get f")["rules"][0].clone();
             propose_rollback_in_ramp(story, operator, "b", "a");
             let held = rule();
-            let share = &held["split"]["variants"][0]["weightBasisPoints"];
-            let is_near_tenth = |points: u64| (900..1_200).contains(&points);
-            assert!(share.as_u64().is_some_and(is_near_tenth), "{held}");
+            let share = || {
+                let name = "environments/production/flags/f".to_owned();
+                let flag = operator.call(v1::GetFlagRequest { name }).unwrap();
+                shares::weights(&flag, &flag.rules[0], "a", story.now_ms())[0].weight_basis_points
+            };
+            let held_share = share();
+            assert!((900..1_200).contains(&held_share), "{held}");
             assert_says(&operator.run("status"), "decision 1 needs approval");
 
             story.wait(11 * MINUTE);
-            assert_eq!(rule(), held);
+            assert_eq!((rule(), share()), (held.clone(), held_share));
 
             operator.run(&format!("--principal human:ana decision {answer} 1"));
             if answer == "approve" {
@@ -365,7 +371,8 @@ fn a_timed_ramp_keeps_its_share_while_a_rollback_waits() {
                 operator.run("resume f --reason Fixed");
             }
             story.wait(5 * SECOND);
-            assert_eq!(&rule()["ramp"]["startBasisPoints"], share, "{answer}");
+            let gained = share() - held_share;
+            assert!((1..200).contains(&gained), "{answer}: {gained}");
             assert_says(&operator.run("status"), "Rolling out by the ramp");
         });
     }
@@ -375,7 +382,9 @@ fn a_timed_ramp_keeps_its_share_while_a_rollback_waits() {
 fn a_timed_ramp_to_the_safe_variant_goes_on_while_a_rollback_waits() {
     play(|story, operator| {
         propose_rollback_in_ramp(story, operator, "a", "b");
-        assert!(operator.json("flag get f")["rules"][0]["ramp"].is_object());
+        let flag = operator.json("flag get f");
+        let ramp = &flag["rules"][0]["ramp"];
+        assert!(ramp.is_object() && ramp["clock"].is_null(), "{ramp}");
         let status = operator.run("status");
         assert_says(&status, "Proposal to roll back f");
         assert!(!status.contains("waits: decision"), "{status}");
