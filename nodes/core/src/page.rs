@@ -118,7 +118,7 @@ impl Page {
             after = step.last().map(&key).unwrap_or_default();
             Some(step)
         });
-        self.cut(steps.flatten().filter(|entry| keep(entry)), &key)
+        self.cut(steps.flatten().filter(keep), &key)
     }
 
     /// Cuts a list to the page and makes the token of the next one.

@@ -1,8 +1,10 @@
-//! People join by a link, and sign in to the console with a password.
+//! People join by a link, and sign in to the console with a password. Their teams and their token's scope decide what they reach.
 
 mod browser;
+mod flag_scope;
 mod guessing;
 mod invitations;
+mod members;
 mod one_person;
 mod own_password;
 mod rights;
