@@ -32,7 +32,7 @@ fn a_member_who_edits_requests_a_resume_without_the_role_member() {
             assert_eq!(users_with(&admin, "tiles", 10), 0, "{role}");
 
             // The request rests on the membership.
-            admin.run("team set maps --remove insider");
+            admin.confirming().run("team set maps --remove insider");
             assert_says(
                 &admin.attempt("change approve back").stderr,
                 "no longer has the right",
