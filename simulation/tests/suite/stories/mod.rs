@@ -22,6 +22,7 @@ mod late_schedules;
 mod matrix;
 mod operations;
 mod own_variants;
+mod pairs;
 mod rollouts;
 mod serving;
 mod tables;
