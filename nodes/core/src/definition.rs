@@ -1,5 +1,6 @@
 //! The part of each resource that its author writes, without the fields that the server fills in.
 
+use featureops_evaluation::lint::covers;
 use featureops_proto::internal::flag as fields;
 use featureops_proto::internal::targeting::new_rule_id;
 use featureops_proto::v1::{
@@ -162,12 +163,6 @@ pub(crate) fn merged(held: &Flag, change: &ScheduledChange) -> Result<Merged<Fla
         value,
         conflicts: Vec::new(),
     })
-}
-
-/// Whether everyone who meets the `narrow` conditions is known to meet the `wide` ones.
-#[must_use]
-pub fn covers(wide: &[Condition], narrow: &[Condition]) -> bool {
-    featureops_evaluation::lint::covers(wide, narrow)
 }
 
 /// Whether `wide` is `narrow` with looser conditions, such as one more country in its list.

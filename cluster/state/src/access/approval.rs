@@ -14,21 +14,28 @@ use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::decision::Action;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
-    Campaign, ChangePolicy, Decision, Flag, Guard, GuardSettings, Principal,
+    Allocation, Campaign, ChangePolicy, Decision, Flag, Guard, GuardSettings, Principal,
 };
 use prost::Message as _;
 
 use crate::State;
 use crate::access::changes::{STRICT_LEVEL, change_of, is_end, part};
-use crate::access::widening::starts_safe;
 use crate::apply::described;
-use crate::experiments::allocation::weights_of;
 use crate::experiments::campaigns::open_round;
 use crate::flags::schedules::{flag_of, time_ms};
 use crate::flags::stages::is_launch;
 use crate::replay::levels;
 use crate::state::key;
 use crate::store::Resource as _;
+
+/// Whether a new flag gives everyone its safe variant. Code may already ask for its key.
+pub(crate) fn starts_safe(flag: &Flag) -> bool {
+    flag.rules.is_empty()
+        && flag.targeting.is_empty()
+        && flag.forced.is_empty()
+        && flag.default_variant == flag.safe_variant
+        && flag.variants.get(flag.default_variant()) != Some(&true.into())
+}
 
 impl State {
     /// Whether the command may change what users get, in an environment that requires approval for that.
@@ -76,7 +83,8 @@ impl State {
             && self.concerns(command).flags.iter().any(is_reserved)
     }
 
-    pub(super) fn can_raise_exposure(&self, command: &C, environment: &str, id: &str) -> bool {
+    /// Whether the command is of a kind that can raise exposure. Any change of what a flag serves is, because it is reviewed whole.
+    pub(crate) fn can_raise_exposure(&self, command: &C, environment: &str, id: &str) -> bool {
         // Logs of earlier levels must replay as they were applied.
         let is_strict = self.feature_level() >= STRICT_LEVEL;
         match command {
@@ -271,13 +279,11 @@ impl State {
 
     /// Whether the users whom a started experiment lets go get another variant than the safe one.
     pub(crate) fn leaves_unsafe_default(&self, environment: &str, id: &str) -> bool {
-        let started = self
-            .experiment(environment, id)
-            .filter(|experiment| experiment.start_time.is_some());
-        let flag = started.and_then(|experiment| self.flag(environment, &experiment.flag));
-        flag.is_some_and(|flag| {
-            flag.default_variant.is_some() && flag.default_variant != flag.safe_variant
-        })
+        if self.is_below_current_level() {
+            return self.has_unsafe_default(environment, id);
+        }
+        self.experiment_record(environment, id)
+            .is_some_and(|record| self.allocation_raises_exposure(record, None))
     }
 
     /// Whether it takes back a trip, a guardrail's step, a cut of a variant's traffic, or a promotion that replaced an
@@ -316,26 +322,21 @@ impl State {
         }
     }
 
-    /// Whether the split from before a decision gives another variant than the safe one more traffic than it has now.
+    /// Whether the split from before a decision gives users another variant than the safe one, which they do not have now.
     fn revert_returns_traffic(&self, environment: &str, decision: &Decision) -> bool {
+        if self.is_below_current_level() {
+            return self.revert_raises_weight(environment, decision);
+        }
         let record = self.experiment_record(environment, part(&decision.experiment, 3));
         let Some((record, inverse)) = record.zip(decision.inverse.as_ref()) else {
             return false;
         };
-        let Some(design) = &record.definition else {
-            return false;
-        };
 
-        let flag = self.flag(environment, &design.flag).unwrap_or_default();
-        let present = weights_of(&record.runs, design.arms.len());
-        let restored = weights_of(&inverse.runs, design.arms.len());
-        design
-            .arms
-            .iter()
-            .zip(present.into_iter().zip(restored))
-            .any(|(arm, (present, restored))| {
-                restored > present && arm.variant != flag.safe_variant()
-            })
+        let restored = self.allocation_from(record).map(|present| Allocation {
+            runs: inverse.runs.clone(),
+            ..present
+        });
+        !inverse.runs.is_empty() && self.allocation_raises_exposure(record, restored)
     }
 
     /// Whether it changes the stages of later rollouts. Their reviewers may rely on the defaults, so no change counts as harmless.

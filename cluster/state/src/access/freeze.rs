@@ -1,6 +1,7 @@
-//! What a freeze stops besides decisions, schedules and clocks: an agent's increases of traffic.
+//! Which of an agent's commands need a person's approval in a freeze: those that raise exposure.
 
 use featureops_proto::log::entry::Command as C;
+use featureops_proto::log::{ImportFlags, SetFlag};
 use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::{Environment, Flag, Principal};
@@ -8,66 +9,104 @@ use featureops_proto::v1::{Environment, Flag, Principal};
 use super::changes::part;
 use crate::State;
 use crate::apply::described;
-use crate::replay::levels;
+use crate::flags::sticky;
 use crate::state::{Key, key};
+use crate::traffic::{Mover, SegmentEdit, blocks};
+
+/// The environment and the id of the resource that a command names.
+fn subject_of(command: &C) -> Key {
+    let resource = described(command).1;
+    key(part(&resource, 1), part(&resource, 3))
+}
 
 impl State {
     /// Whether a freeze keeps this caller from giving the command without a person's approval.
     pub(crate) fn waits_in_freeze(&self, who: &Principal, command: &C) -> bool {
-        if who.kind() != Kind::Agent || self.feature_level() < levels::APPROVAL_BY_EFFECT {
+        if who.kind() != Kind::Agent {
             return false;
         }
-        let resource = described(command).1;
-        let id = key(part(&resource, 1), part(&resource, 3));
-
-        self.frozen_until(&id.0).is_some()
-            && self.can_raise_exposure(command, &id.0, &id.1)
-            && !self.raises_nothing_now(command, &id)
+        let id = subject_of(command);
+        if self.is_below_current_level() {
+            return self.widens_in_freeze(command, &id);
+        }
+        self.is_frozen_for_agents(&id.0) && self.raises_exposure(command, &id)
     }
 
-    /// Whether the command may raise exposure that a freeze or a guardrail's pause holds, whoever gives it.
+    /// Whether the command may raise exposure that a hold would keep an agent from raising, whoever gives it.
     #[must_use]
     pub fn raises_held_exposure(&self, command: &C) -> bool {
-        let resource = described(command).1;
-        let id = key(part(&resource, 1), part(&resource, 3));
-        let is_paused = |flag: &String| self.is_paused_by_guardrail(&key(&id.0, flag));
-        let reaches_paused =
-            |flag: &String| is_paused(flag) || self.resting_on(&id.0, flag).iter().any(is_paused);
-        let is_held = self.frozen_until(&id.0).is_some()
-            || self.concerns(command).flags.iter().any(reaches_paused);
+        let id = subject_of(command);
+        let is_held = |flag: &String| self.is_blocked(&key(&id.0, flag), Mover::Agent);
+        let reaches_held =
+            |flag: &String| is_held(flag) || self.resting_on(&id.0, flag).iter().any(is_held);
+        if !self.is_frozen_for_agents(&id.0)
+            && !self.concerns(command).flags.iter().any(reaches_held)
+        {
+            return false;
+        }
 
         // A resume sets aside what the rollout's guardrails have seen.
         let resumes =
             matches!(command, C::ChangeRollout(change) if change.action() == RolloutAction::Resume);
-        let raises = || {
-            self.can_raise_exposure(command, &id.0, &id.1) && !self.raises_nothing_now(command, &id)
-        };
-
-        self.feature_level() >= levels::APPROVAL_BY_EFFECT && is_held && (resumes || raises())
+        resumes || self.raises_exposure(command, &id)
     }
 
-    /// Whether a command of a kind that can raise exposure is known not to do so during a freeze.
-    fn raises_nothing_now(&self, command: &C, id: &Key) -> bool {
-        let is_no_wider =
-            |flag: &Flag| !self.widens_flag_or_dependents(&key(&id.0, part(&flag.name, 3)), flag);
-        let serves_alike =
-            |settings: &Environment| self.flags_changed_by_settings(&id.0, settings).is_empty();
+    fn is_frozen_for_agents(&self, environment: &str) -> bool {
+        let holds = self.environment_holds(environment);
+        holds.iter().any(|active| blocks(active.hold, Mover::Agent))
+    }
+
+    /// Whether a command may raise exposure at once. Where its kind alone does not tell, the definitions do.
+    fn raises_exposure(&self, command: &C, id: &Key) -> bool {
+        if !self.can_raise_exposure(command, &id.0, &id.1) {
+            return false;
+        }
+        let segment_raises =
+            |edit: SegmentEdit<'_>| !self.flags_raised_by_segment(id, edit).is_empty();
 
         match command {
-            C::SetFlag(set) => set.flag.iter().all(is_no_wider),
-            C::ImportFlags(import) => {
-                import.segments.is_empty()
-                    && import.imported_segments.is_empty()
-                    && import.environment.iter().all(serves_alike)
-                    && import.flags.iter().all(is_no_wider)
-            }
-            C::SetEnvironment(set) => set.environment.iter().all(serves_alike),
-            C::SetSegment(_) | C::UpdateSegmentUnits(_) | C::DeleteSegment(_) => {
-                self.flags_asking(&id.0, &id.1).is_empty()
-            }
-            // A schedule waits for the freeze to end, and an archived flag serves no variant.
-            C::CreateSchedule(_) | C::ArchiveFlag(_) => true,
-            _ => false,
+            C::SetFlag(SetFlag { flag, .. }) => flag
+                .iter()
+                .any(|flag| !self.flags_raised_by_write(id, flag).is_empty()),
+            C::ImportFlags(import) => self.import_raises_exposure(import, &id.0),
+            C::SetEnvironment(set) => self.changes_shared_rules(&id.0, set.environment.as_ref()),
+            C::SetSegment(set) => set
+                .segment
+                .iter()
+                .any(|segment| segment_raises(SegmentEdit::of_clauses(&segment.clauses))),
+            C::UpdateSegmentUnits(update) => segment_raises(SegmentEdit::of_list(
+                !update.add.is_empty(),
+                !update.remove.is_empty(),
+            )),
+            // A schedule waits for the hold to end, an archived flag serves no variant, and a segment in use cannot be deleted.
+            C::CreateSchedule(_) | C::ArchiveFlag(_) | C::DeleteSegment(_) => false,
+            _ => true,
         }
+    }
+
+    fn import_raises_exposure(&self, import: &ImportFlags, environment: &str) -> bool {
+        let flag_raises = |given: &Flag| {
+            let id = key(environment, part(&given.name, 3));
+            let stored = self.flags.get(&id);
+            let present = stored.and_then(|stored| stored.definition.as_ref());
+
+            let mut definition = self.whole_flag(import, given, present);
+            sticky::settle(&mut definition, present).is_err()
+                || !self.flags_raised_by_settled(&id, &definition).is_empty()
+        };
+
+        !import.segments.is_empty()
+            || !import.imported_segments.is_empty()
+            || self.changes_shared_rules(environment, import.environment.as_ref())
+            || import.flags.iter().any(flag_raises)
+    }
+
+    /// Whether new settings change the JsonLogic or the hashing of any flag.
+    fn changes_shared_rules(&self, environment: &str, settings: Option<&Environment>) -> bool {
+        settings.is_some_and(|settings| {
+            !self
+                .flags_changed_by_settings(environment, settings)
+                .is_empty()
+        })
     }
 }

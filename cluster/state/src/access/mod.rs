@@ -12,4 +12,3 @@ pub(crate) mod oversight;
 pub mod teams;
 pub(crate) mod tokens;
 pub mod uses;
-pub(crate) mod widening;

@@ -10,8 +10,7 @@
 //! An experiment's caps and floors bound only the split between its arms. An earlier rule, a changed variant
 //! value or a changed prerequisite would bypass them, so every write path calls these checks.
 //!
-//! They also keep an agent from giving more users a flag that a guardrail has paused. Such a pause outlasts a rollout
-//! that an agent ends, until a person changes the flag.
+//! They also keep an agent from raising the exposure of a flag while a hold stops agents there.
 
 use featureops_proto::internal::flag::serving as shown;
 use featureops_proto::log::Refusal;
@@ -21,66 +20,68 @@ use featureops_proto::v1::{Environment, Flag};
 use super::Context;
 use crate::State;
 use crate::flags::above;
-use crate::guards::EVIDENCE_LEVEL;
 use crate::replay::levels;
-use crate::state::{Key, key};
+use crate::state::Key;
+use crate::traffic::{Mover, SegmentEdit};
 
 impl State {
-    fn is_bound_agent(&self, ctx: &Context) -> bool {
+    pub(crate) fn is_bound_agent(&self, ctx: &Context) -> bool {
         ctx.principal.kind() == Kind::Agent && self.feature_level() >= levels::APPROVAL_BY_EFFECT
     }
 
-    /// Refuses an agent's write that may widen one of these flags, if a guardrail has paused that flag or one that depends on it.
-    pub(super) fn check_none_paused(
+    /// Refuses an agent's write if a hold of one of the `raised` flags stops agents.
+    /// A freeze does not refuse it here, because the write can be approved: see [`Self::waits_in_freeze`].
+    fn check_agent_raises(
+        &self,
+        ctx: &Context,
+        environment: &str,
+        raised: impl FnOnce() -> Vec<String>,
+        what: &str,
+    ) -> Result<(), Refusal> {
+        if ctx.principal.kind() != Kind::Agent {
+            return Ok(());
+        }
+        let of_environment = self.environment_holds(environment);
+
+        for flag in raised() {
+            let mut holds = self.holds_against(environment, &flag, Mover::Agent);
+            holds.retain(|active| !of_environment.contains(active));
+            let reason = match holds
+                .iter()
+                .min_by_key(|active| !active.hold.is_by_guardrail())
+            {
+                None => continue,
+                Some(active) if active.hold.is_by_guardrail() => {
+                    format!("a guardrail has paused traffic increases of flag {flag}")
+                }
+                Some(active) => {
+                    let cause = active.hold.cause();
+                    format!("traffic increases of flag {flag} wait, because {cause}")
+                }
+            };
+            return ctx.require_human(&format!("{reason}, so {what}"));
+        }
+        Ok(())
+    }
+
+    /// Refuses an agent's command that can raise the exposure of these flags, if one of them or of their dependents is held.
+    pub(super) fn check_agent_may_raise(
         &self,
         ctx: &Context,
         environment: &str,
         flags: impl IntoIterator<Item = String>,
         what: &str,
     ) -> Result<(), Refusal> {
-        if !self.is_bound_agent(ctx) {
-            return Ok(());
+        if self.is_below_current_level() {
+            return self.check_none_paused(ctx, environment, flags, what);
         }
         let with_dependents = |flag: String| {
             let dependents = self.resting_on(environment, &flag);
             std::iter::once(flag).chain(dependents)
         };
 
-        let paused = flags
-            .into_iter()
-            .flat_map(with_dependents)
-            .find(|flag| self.is_paused_by_guardrail(&key(environment, flag)));
-
-        paused.map_or(Ok(()), |flag| {
-            ctx.require_human(&format!(
-                "a guardrail has paused traffic increases of flag {flag}, so {what}"
-            ))
-        })
-    }
-
-    fn check_widens_no_paused(
-        &self,
-        ctx: &Context,
-        flag: &Key,
-        definition: &Flag,
-    ) -> Result<(), Refusal> {
-        if !self.is_bound_agent(ctx) {
-            return Ok(());
-        }
-        let widened: Vec<String> = if self.widens_flag(flag, definition) {
-            vec![flag.1.clone()]
-        } else if self.widens_flag_or_dependents(flag, definition) {
-            self.resting_on(&flag.0, &flag.1).into_iter().collect()
-        } else {
-            Vec::new()
-        };
-
-        self.check_none_paused(
-            ctx,
-            &flag.0,
-            widened,
-            "a change that may give it to more users",
-        )
+        let raised = || flags.into_iter().flat_map(with_dependents).collect();
+        self.check_agent_raises(ctx, environment, raised, what)
     }
 
     /// Allows no agent to redefine a metric of a campaign. While a round runs, nobody can.
@@ -124,7 +125,17 @@ impl State {
         if ctx.is_human() {
             return Ok(());
         }
-        self.check_widens_no_paused(ctx, key, definition)?;
+        if self.is_below_current_level() {
+            self.check_widens_no_paused(ctx, key, definition)?;
+        } else {
+            let raised = || self.flags_raised_by_settled(key, definition);
+            self.check_agent_raises(
+                ctx,
+                &key.0,
+                raised,
+                "a change that may give it to more users",
+            )?;
+        }
 
         let record = self.flags.get(key).filter(|record| !record.archived);
         let before = record.and_then(|record| record.definition.as_ref());
@@ -141,14 +152,14 @@ impl State {
         self.check_no_dependent_held(ctx, key, "changing what a flag serves")
     }
 
-    /// Allows only a person to give a flag to more users if it is paused, or a prerequisite of a paused or held flag.
+    /// Allows only a person to give a flag to more users if it has a hold, or a dependent has a hold or an experiment.
     pub(super) fn check_rested_on(
         &self,
         ctx: &Context,
         key: &Key,
         what: &str,
     ) -> Result<(), Refusal> {
-        self.check_none_paused(ctx, &key.0, [key.1.clone()], what)?;
+        self.check_agent_may_raise(ctx, &key.0, [key.1.clone()], what)?;
         self.check_no_dependent_held(ctx, key, what)
     }
 
@@ -166,7 +177,12 @@ impl State {
     }
 
     /// Allows only a person to change a segment that a held flag references.
-    pub(super) fn check_asked_by_held(&self, ctx: &Context, segment: &Key) -> Result<(), Refusal> {
+    pub(super) fn check_asked_by_held(
+        &self,
+        ctx: &Context,
+        segment: &Key,
+        edit: SegmentEdit<'_>,
+    ) -> Result<(), Refusal> {
         if ctx.is_human() {
             return Ok(());
         }
@@ -176,23 +192,17 @@ impl State {
             ));
         }
         let asking = self.flags_asking(&segment.0, &segment.1);
-        let is_held =
-            |flag: &&String| self.guard_hold_ms(&(segment.0.clone(), (*flag).clone())) != 0;
-        if ctx.principal.kind() == Kind::Agent
-            && self.feature_level() >= EVIDENCE_LEVEL
-            && let Some(flag) = asking.iter().find(is_held)
-        {
-            return ctx.require_human(&format!(
-                "changing a segment of flag {flag} while a guardrail holds it"
-            ));
+        if self.is_below_current_level() {
+            self.check_segment_not_paused(ctx, segment)?;
+        } else {
+            let raised = || self.flags_raised_by_segment(segment, edit);
+            self.check_agent_raises(
+                ctx,
+                &segment.0,
+                raised,
+                "changing a segment that it depends on",
+            )?;
         }
-
-        self.check_none_paused(
-            ctx,
-            &segment.0,
-            asking.clone(),
-            "changing a segment that it depends on",
-        )?;
 
         let found = asking
             .iter()
@@ -220,7 +230,7 @@ impl State {
             return Ok(());
         }
         let changed = self.flags_changed_by_settings(id, given);
-        self.check_none_paused(
+        self.check_agent_may_raise(
             ctx,
             id,
             changed,

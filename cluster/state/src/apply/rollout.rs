@@ -152,7 +152,7 @@ impl State {
         if self.guard_hold_ms(&flag) != 0 {
             ctx.require_human("starting a rollout of a flag that a guardrail holds")?;
         }
-        self.check_none_paused(ctx, &flag.0, [flag.1.clone()], "starting this rollout")?;
+        self.check_agent_may_raise(ctx, &flag.0, [flag.1.clone()], "starting this rollout")?;
         if first.safe_variant() == given.variant {
             let message = format!(
                 "is the safe variant, which a rollback serves to everyone; first run 'featureops flag set {} --update --safe {}'",

@@ -21,6 +21,7 @@ use crate::flags::segments::{
 };
 use crate::flags::{above, check_etag, parse};
 use crate::state::{Before, Key};
+use crate::traffic::SegmentEdit;
 
 impl State {
     pub(super) fn set_segment(
@@ -43,7 +44,11 @@ impl State {
                     .as_ref()
                     .is_none_or(|held| held.clauses != definition.clauses)
                 {
-                    self.check_asked_by_held(ctx, &key)?;
+                    self.check_asked_by_held(
+                        ctx,
+                        &key,
+                        SegmentEdit::of_clauses(&definition.clauses),
+                    )?;
                 }
             }
             None if !c.etag.is_empty() => {
@@ -51,7 +56,7 @@ impl State {
                 return not_found("name", &segment.name, message);
             }
             None => {
-                self.check_asked_by_held(ctx, &key)?;
+                self.check_asked_by_held(ctx, &key, SegmentEdit::of_clauses(&definition.clauses))?;
                 self.check_room_for_segment(&key, &segment.name)?;
             }
         }
@@ -138,15 +143,15 @@ impl State {
                 }
             };
 
-            self.check_asked_by_held(ctx, &to)?;
+            let [copied, replaced] =
+                [&from, &to].map(|key| self.segment_units.get(key).map_or(0, Units::len));
+            self.check_asked_by_held(ctx, &to, SegmentEdit::of_list(copied > 0, replaced > 0))?;
             let set = SetSegment {
                 segment: Some(Segment { name, ..segment }),
                 etag: String::new(),
             };
 
             self.set_segment(ctx, &set, effects)?;
-            let [copied, replaced] =
-                [&from, &to].map(|key| self.segment_units.get(key).map_or(0, Units::len));
             if self.listed_units - replaced + copied > MAX_UNITS_OVER_ALL {
                 let message = format!(
                     "all lists together have at most {MAX_UNITS_OVER_ALL} units; remove some first"
@@ -215,7 +220,7 @@ impl State {
                 .get(&key)
                 .is_some_and(|units| units.len() > 0)
             {
-                self.check_asked_by_held(ctx, &key)?;
+                self.check_asked_by_held(ctx, &key, SegmentEdit::of_list(false, true))?;
                 let record = self.segments.get(&key).map(|record| SegmentRecord {
                     units_version: record.version,
                     ..record.as_ref().clone()
@@ -310,7 +315,8 @@ impl State {
         let took_effect = change.added > 0 || change.removed > 0;
         let unit_count = units.len();
         if took_effect {
-            self.check_asked_by_held(ctx, &key)?;
+            let edit = SegmentEdit::of_list(change.added > 0, change.removed > 0);
+            self.check_asked_by_held(ctx, &key, edit)?;
             let clauses_ms = self.clauses_ms(Some(record.as_ref()), ctx.now_ms);
             let written = Arc::make_mut(&mut record);
             written.version += 1;

@@ -14,6 +14,7 @@ use featureops_proto::log::{EnvironmentRecord, FlagRecord, SegmentRecord};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Allocation, Condition, Flag, Prerequisite, Rule, SegmentClause};
+use featureops_rules::covers;
 
 use super::flags::live;
 use super::{Kind, Mover};
@@ -640,38 +641,6 @@ fn losing_bands<'a>(old: &[Band<'_>], new: &[Band<'a>]) -> Vec<Band<'a>> {
         .collect()
 }
 
-/// Whether `wider` holds for every user for whom `narrower` holds, as far as their conditions show it.
-fn covers(wider: &[Condition], narrower: &[Condition]) -> bool {
-    wider
-        .iter()
-        .all(|condition| narrower.iter().any(|known| implies(known, condition)))
-}
-
-fn implies(known: &Condition, other: &Condition) -> bool {
-    use Operator::{Equals, In, InSegment, NotEquals, NotIn, NotInSegment};
-    if known == other {
-        return true;
-    }
-    if known.attribute != other.attribute || known.options.is_some() || other.options.is_some() {
-        return false;
-    }
-
-    let is_within = |some: &Condition, all: &Condition| {
-        let texts: BTreeSet<&str> = all.values.iter().filter_map(string_of).collect();
-        some.values.iter().all(|value| match string_of(value) {
-            Some(text) => texts.contains(text),
-            None => all.values.contains(value),
-        })
-    };
-    match (known.operator(), other.operator()) {
-        (Equals | In, Equals | In) | (InSegment, InSegment) => is_within(known, other),
-        (NotEquals | NotIn, NotEquals | NotIn) | (NotInSegment, NotInSegment) => {
-            is_within(other, known)
-        }
-        _ => false,
-    }
-}
-
 fn segments_of(condition: &Condition) -> impl Iterator<Item = (&str, Operator)> {
     let operator = condition.operator();
     let values = match operator {
@@ -696,7 +665,7 @@ fn as_seen_by(operator: Operator, shift: Shift) -> Shift {
 }
 
 /// Whether a segment's clauses can hold for a user for whom none of the `others` holds.
-pub(super) fn admits_others(clauses: &[SegmentClause], others: &[SegmentClause]) -> bool {
+fn admits_others(clauses: &[SegmentClause], others: &[SegmentClause]) -> bool {
     let is_covered = |clause: &SegmentClause| {
         let mut candidates = others.iter();
         candidates.any(|wider| covers(&wider.conditions, &clause.conditions))

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::value::string_of;
 use featureops_proto::log::change_campaign::Change as CampaignChange;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
@@ -14,28 +13,26 @@ use featureops_proto::log::{
     ChangeRecord, Entry, ImportFlags, ImportedSegment, PromotedSegment, RevertFlag,
 };
 use featureops_proto::v1::ask_step::Request as Operation;
-use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::schedule::Action;
-use featureops_proto::v1::{
-    AskStep, ChangePolicy, Condition, Flag, Rule, Schedule, SegmentClause, Team,
-};
+use featureops_proto::v1::{AskStep, ChangePolicy, Flag, Rule, Schedule, SegmentClause, Team};
 use prost::Message as _;
 
-use super::audience::{admits_others, has_others};
+use super::audience::has_others;
 use super::flags::live;
 use super::picture::Picture;
 use super::reach::Reach;
 use super::{Finding, Kind};
 use crate::State;
 use crate::access::changes::part;
-use crate::access::widening::{as_scheduled, safe_variant};
 use crate::flags::environments::generation;
-use crate::flags::segments::{Units, User};
+use crate::flags::scheduled_result::as_scheduled;
+use crate::flags::segments::Units;
 use crate::standing::Subject;
 use crate::state::{Key, key};
 use crate::store::Resource as _;
+use crate::traffic::SegmentEdit;
 
 /// What a command is for, as far as that excuses its findings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -274,13 +271,15 @@ fn purpose_of(state: &State, command: &Command) -> Purpose {
             created.all(|schedule| schedule_lowers(state, schedule))
         }
         C::UpdateSegmentUnits(update) => {
-            let gains = !update.add.is_empty();
-            let loses = !update.remove.is_empty();
-            members_lower(state, &id_of(&update.name), gains, loses)
+            let edit = SegmentEdit::of_list(!update.add.is_empty(), !update.remove.is_empty());
+            segment_lowers(state, &id_of(&update.name), edit)
         }
         C::SetSegment(set) => {
             let mut written = set.segment.iter();
-            written.all(|segment| clauses_lower(state, &id_of(&segment.name), &segment.clauses))
+            written.all(|segment| {
+                let edit = SegmentEdit::of_clauses(&segment.clauses);
+                segment_lowers(state, &id_of(&segment.name), edit)
+            })
         }
         _ => false,
     };
@@ -308,7 +307,7 @@ fn definition_of<'a>(state: &'a State, id: &Key) -> Option<&'a Flag> {
 fn lowers(state: &State, id: &Key, new: &Flag) -> bool {
     let Some(old) = definition_of(state, id) else {
         // A new flag that reaches nobody takes nothing, even if it brings a ramp that cannot finish while it is off.
-        return new.disabled || !state.widens_flag(id, new);
+        return new.disabled || state.flags_raised_by_write(id, new).is_empty();
     };
     let keeps_values = old
         .variants
@@ -331,7 +330,7 @@ fn lowers(state: &State, id: &Key, new: &Flag) -> bool {
     keeps_values
         && keeps_settings
         && keeps_audience
-        && (new.disabled || !state.widens_flag_or_dependents(id, new))
+        && (new.disabled || state.flags_raised_by_write(id, new).is_empty())
 }
 
 fn revert_lowers(state: &State, revert: &RevertFlag) -> bool {
@@ -376,14 +375,18 @@ fn import_lowers(state: &State, import: &ImportFlags) -> bool {
             let id = id_of(&segment.name);
             let hashes = BTreeSet::from_iter(imported.units.iter().copied());
             let list = Units::of(&Vec::from_iter(hashes));
-            clauses_lower(state, &id, &segment.clauses) && list_lowers(state, &id, &list)
+            members_lower(state, &id, &segment.clauses, &list)
         })
     };
     let promoted_lowers = |promoted: &PromotedSegment| {
         let source = key(part(&import.promoted_from, 1), &promoted.segment);
         let id = key(environment, &promoted.segment);
-        clauses_lower(state, &id, clauses_of(state, &source))
-            && list_lowers(state, &id, &list_of(state, &source))
+        members_lower(
+            state,
+            &id,
+            clauses_of(state, &source),
+            &list_of(state, &source),
+        )
     };
 
     keeps_shared_rules
@@ -404,67 +407,18 @@ fn list_of(state: &State, id: &Key) -> Units {
     state.segment_units.get(id).cloned().unwrap_or_default()
 }
 
-fn clauses_lower(state: &State, id: &Key, new: &[SegmentClause]) -> bool {
-    let old = clauses_of(state, id);
-    members_lower(state, id, admits_others(new, old), admits_others(old, new))
+/// Whether a segment's edit raises the exposure of no flag.
+fn segment_lowers(state: &State, id: &Key, edit: SegmentEdit<'_>) -> bool {
+    state.flags_raised_by_segment(id, edit).is_empty()
 }
 
-fn list_lowers(state: &State, id: &Key, new: &Units) -> bool {
+/// Whether it raises the exposure of no flag to give a segment these clauses and this list.
+fn members_lower(state: &State, id: &Key, clauses: &[SegmentClause], list: &Units) -> bool {
     let old = list_of(state, id);
-    members_lower(state, id, has_others(new, &old), has_others(&old, new))
-}
-
-/// Whether a segment that gains or loses members only adds users to rules that serve the safe variant, and takes users from the others.
-fn members_lower(state: &State, changed: &Key, gains: bool, loses: bool) -> bool {
-    let (environment, name) = changed;
-
-    // Each is a segment, and whether it gains users or loses some.
-    let mut waiting = Vec::new();
-    waiting.extend(gains.then(|| (name.clone(), true)));
-    waiting.extend(loses.then(|| (name.clone(), false)));
-    let mut seen = BTreeSet::new();
-
-    while let Some((segment, gains)) = waiting.pop() {
-        if !seen.insert((segment.clone(), gains)) {
-            continue;
-        }
-        for user in state.segment_users.of(environment, &segment) {
-            match user {
-                User::Flag(id) => {
-                    let flag = definition_of(state, &key(environment, id));
-                    if !flag.is_some_and(|flag| shift_lowers(flag, &segment, gains)) {
-                        return false;
-                    }
-                }
-                User::Segment(id) => {
-                    for clause in clauses_of(state, &key(environment, id)) {
-                        let shifts = shifts_of(&clause.conditions, &segment, gains);
-                        waiting.extend(shifts.into_iter().map(|gains| (id.clone(), gains)));
-                    }
-                }
-            }
-        }
-    }
-    true
-}
-
-fn shift_lowers(flag: &Flag, segment: &str, gains: bool) -> bool {
-    flag.rules.iter().all(|rule| {
-        let is_exclusion = matches!(&rule.serve, Some(Serve::Variant(served)) if safe_variant(flag) == Some(served));
-        !shifts_of(&rule.conditions, segment, gains).contains(&!is_exclusion)
-    })
-}
-
-/// For each condition that asks about a segment that `gains` users or loses some: whether it then holds for more users.
-fn shifts_of(conditions: &[Condition], segment: &str, gains: bool) -> Vec<bool> {
-    let shift = |condition: &Condition| {
-        let holds_for_more = match condition.operator() {
-            Operator::InSegment => gains,
-            Operator::NotInSegment => !gains,
-            _ => return None,
-        };
-        let mut names = condition.values.iter().filter_map(string_of);
-        names.any(|name| name == segment).then_some(holds_for_more)
+    let edit = SegmentEdit {
+        clauses: Some(clauses),
+        adds_users: has_others(list, &old),
+        removes_users: has_others(&old, list),
     };
-    conditions.iter().filter_map(shift).collect()
+    segment_lowers(state, id, edit)
 }

@@ -10,6 +10,7 @@ pub(crate) mod intents;
 pub(crate) mod named_users;
 pub(crate) mod prerequisites;
 pub mod relays;
+pub(crate) mod scheduled_result;
 pub(crate) mod schedules;
 pub(crate) mod segments;
 pub(crate) mod stages;

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use featureops_proto::internal::flag::off_variant;
 use featureops_proto::log::ScheduleRecord;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::schedule::{Action, State as Phase};
@@ -10,7 +9,7 @@ use featureops_proto::v1::{Flag, Rule, ScheduledChange};
 use featureops_proto::{Collection, Name};
 
 use crate::State;
-use crate::access::changes::{STRICT_LEVEL, is_end};
+use crate::access::changes::is_end;
 use crate::experiments::allocation::BUCKETS;
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::guards::{GuardPlan, shares};
@@ -30,14 +29,16 @@ const SERVING_FIELDS: [&str; 8] = [
     "safe_variant",
 ];
 
-fn change_of(record: &ScheduleRecord) -> Option<&ScheduledChange> {
+/// The change that a schedule stores. `None` if it archives its flag.
+pub(crate) fn change_of(record: &ScheduleRecord) -> Option<&ScheduledChange> {
     match record.definition.as_ref()?.action.as_ref()? {
         Action::Change(change) => Some(change),
         Action::Archive(_) => None,
     }
 }
 
-fn writes(change: &ScheduledChange, field: &str) -> bool {
+/// Whether a scheduled change writes this field of its flag.
+pub(crate) fn writes(change: &ScheduledChange, field: &str) -> bool {
     let paths = change
         .update_mask
         .as_ref()
@@ -107,161 +108,22 @@ pub(crate) fn reach(flag: &Flag, rule: &Rule, safe: &str, times_ms: [i64; 2]) ->
     }
 }
 
-/// Whether a change may give something other than `safe` to more users than get it now. In doubt it may.
-pub(crate) fn widens(old: &Flag, change: &ScheduledChange, safe: &str, now_ms: i64) -> bool {
-    let peak = |rule: &Rule| reach(old, rule, safe, [now_ms, i64::MAX]);
-    let Some(written) = &change.flag else {
-        return false;
-    };
-    let from = |field: &str| if writes(change, field) { written } else { old };
-    let rules = &from("rules").rules;
-    let default = from("default_variant").default_variant.as_deref();
-    let is_safe = default.is_none_or(|default| default == safe);
-    let keeps_safe = from("safe_variant").safe_variant == old.safe_variant
-        && from("variants").variants.get(safe) == old.variants.get(safe);
-    let is_off = is_safe
-        && from("targeting").targeting.is_empty()
-        && rules.iter().all(|rule| peak(rule) == 0);
-    if from("disabled").disabled || (is_off && keeps_safe) {
-        return false;
-    }
-    let shrinks = |(new, before): (&Rule, &Rule)| {
-        new == before
-            || (new.conditions == before.conditions
-                && peak(new) < reach(old, before, safe, [now_ms; 2]))
-    };
-
-    let is_narrower = keeps_safe
-        && !old.disabled
-        && (is_safe || default == old.default_variant.as_deref())
-        && from("variants").variants == old.variants
-        && from("targeting").targeting == old.targeting
-        && from("prerequisites").prerequisites == old.prerequisites
-        && rules.len() == old.rules.len()
-        && rules.iter().zip(&old.rules).all(shrinks);
-
-    !is_narrower
-}
-
-/// Whether `new` adds an override to another variant than `safe`, or lifts one to `safe`.
-pub(crate) fn widens_overrides(old: &Flag, new: &Flag, safe: &str) -> bool {
-    let is_added = |(user, variant): (&String, &String)| {
-        variant != safe && (old.disabled || old.forced.get(user) != Some(variant))
-    };
-    let is_lifted =
-        |(user, variant): (&String, &String)| variant == safe && !new.forced.contains_key(user);
-
-    new.forced.iter().any(is_added) || old.forced.iter().any(is_lifted)
-}
-
-/// Whether an end brings back rules or exceptions that its edit removed, reordered or gave to other users, or lifts what the edit
-/// required. Shares do not show whom that reaches. Only ends from feature level 10 have a named base, and can do this.
-fn restores_audiences(earlier: &Flag, end: &ScheduledChange, safe: &str) -> bool {
-    let Some(edited) = end.base.as_ref().filter(|base| !base.name.is_empty()) else {
-        return false;
-    };
-
-    let mut kept = edited.rules.iter();
-    let keeps_rules = earlier.rules.iter().all(|rule| {
-        kept.any(|kept_rule| kept_rule.id == rule.id && kept_rule.conditions == rule.conditions)
-    });
-    let keeps_exceptions = earlier
-        .forced
-        .iter()
-        .all(|(user, variant)| variant == safe || edited.forced.get(user) == Some(variant));
-    let gates = ["prerequisites", "targeting", "safe_variant", "for_clients"];
-
-    writes(end, "rules") && !keeps_rules
-        || writes(end, "forced") && !keeps_exceptions
-        || gates.iter().any(|field| writes(end, field))
-}
-
-/// Whether taking an edit back gives users a variant again that the edit took from them.
-fn gives_back(now: &Flag, end: &ScheduledChange, now_ms: i64) -> bool {
-    let (Some(earlier), Some(safe)) = (&end.flag, off_variant(now)) else {
-        return true;
-    };
-    if writes(end, "disabled") {
-        return !earlier.disabled;
-    }
-    if restores_audiences(earlier, end, safe) {
-        return true;
-    }
-    let reach = |rule: &Rule| reach(now, rule, safe, [now_ms; 2]);
-    let has_safe_default = earlier
-        .default_variant
-        .as_ref()
-        .is_none_or(|default| default == safe);
-
-    let of_everyone = earlier
-        .rules
-        .iter()
-        .find(|rule| rule.conditions.is_empty())
-        .map(reach);
-
-    let of_everyone = of_everyone.unwrap_or(if has_safe_default { 0 } else { BUCKETS });
-    let has_narrowed = |rule: &Rule| match earlier
-        .rules
-        .iter()
-        .find(|earlier_rule| earlier_rule.id == rule.id)
-    {
-        Some(before) => reach(rule) < reach(before),
-        None => reach(rule) < of_everyone.max(1),
-    };
-
-    let lifts_exception = |(user, variant): (&String, &String)| {
-        variant == safe && earlier.forced.get(user) != Some(safe)
-    };
-    writes(end, "default_variant") && !has_safe_default
-        || writes(end, "forced") && now.forced.iter().any(lifts_exception)
-        || end
-            .base
-            .iter()
-            .flat_map(|edited| &edited.rules)
-            .any(has_narrowed)
-}
-
 impl State {
     /// Whether a schedule ends an edit that gave users a variant. The end was approved with the edit, so it waits for no
     /// freeze or guardrail, and outlasts its author's rights.
     pub(crate) fn is_withdrawal(&self, record: &ScheduleRecord) -> bool {
-        let name = Name::format(&record.environment, Collection::Schedules, &record.schedule);
-        if let Some(intent) = intent_of(record) {
-            return is_end(&name) && !intent.gives_back;
+        if self.is_below_current_level() {
+            return self.is_withdrawal_by_form(record);
         }
-        let definition = self
-            .flags
-            .get(&flag_of(record))
-            .and_then(|flag| flag.definition.as_ref());
-        self.feature_level() >= STRICT_LEVEL
-            && is_end(&name)
-            && definition
-                .zip(change_of(record))
-                .is_some_and(|(now, end)| !gives_back(now, end, self.log_time_ms()))
+        ends_a_change(record) && !self.schedule_raises_exposure(record)
     }
 
+    /// Whether a schedule raises the exposure of a guarded flag.
     fn is_stage(&self, record: &ScheduleRecord) -> bool {
         let flag = flag_of(record);
-        let definition = self
-            .flags
-            .get(&flag)
-            .and_then(|flag| flag.definition.as_ref());
-
-        let (Some(change), Some(definition), Some(plan)) = (
-            change_of(record),
-            definition,
-            self.guard_plan(&flag.0, &flag.1),
-        ) else {
-            return false;
-        };
-
-        if let Some(end) = intent_of(record).filter(|intent| intent.is_end) {
-            return end.gives_back;
-        }
-        let may_widen = intent_of(record).is_none() || is_launch(record);
-        may_widen
-            && serves(record)
-            && widens(definition, change, plan.control(), self.log_time_ms())
+        serves(record)
+            && self.guard_plan(&flag.0, &flag.1).is_some()
+            && self.schedule_raises_exposure(record)
     }
 
     /// The largest share that the flag's next stage gives to anything but control, or 0 if it is due after `by_ms`.

@@ -3,9 +3,8 @@
 
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::guard_rule::{OnMissing, Source};
-use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{Flag, Guard, GuardRule, Metric, ScheduledChange};
+use featureops_proto::v1::{Flag, Guard, GuardRule, Metric};
 
 use super::EVIDENCE_LEVEL;
 use super::readers::Reader;
@@ -323,7 +322,7 @@ impl State {
         Ok(())
     }
 
-    /// Nor may they change what the guardrail compares with and rolls back to, or widen a rollout that it holds.
+    /// Nor may they change what the guardrail compares with and rolls back to.
     pub(crate) fn check_guarded_control(
         &self,
         ctx: &Context,
@@ -344,23 +343,8 @@ impl State {
         let (Some(named), Some(old)) = (control, &record.definition) else {
             return Ok(());
         };
-        let change = || ScheduledChange {
-            base: None,
-            flag: Some(new.clone()),
-            update_mask: None,
-        };
-
-        let safe = old.safe_variant.as_ref().unwrap_or(&named);
-        if ctx.principal.kind() == Kind::Agent
-            && self.guard_hold_ms(id) != 0
-            && crate::flags::stages::widens(old, &change(), safe, ctx.now_ms)
-        {
-            let message = format!(
-                "a guardrail holds this flag, so only a person may widen it; see 'featureops guardrail get {}'",
-                id.1
-            );
-
-            return not_permitted("flag.rules", ctx.caller(), message);
+        if self.is_below_current_level() {
+            self.check_widens_no_guarded(ctx, id, old, new, &named)?;
         }
 
         let control = |flag: &Flag| {

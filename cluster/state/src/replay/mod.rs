@@ -8,3 +8,4 @@ mod holds;
 pub mod levels;
 pub(crate) mod ramps;
 mod stage_restarts;
+mod widening;

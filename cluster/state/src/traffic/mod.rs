@@ -11,10 +11,12 @@
 
 pub(crate) mod clocks;
 mod ends;
+mod exposure;
 mod fence;
 mod holds;
 mod table;
 
+pub(crate) use exposure::SegmentEdit;
 pub(crate) use fence::check_unheld;
 pub use fence::mover_of_split;
 pub use holds::{ActiveHold, Hold, HoldEnd};

@@ -1,12 +1,9 @@
 //! Ends an edit although someone has changed one of its items: their value stays, and the other items are taken back.
 
-use featureops_evaluation::lint;
 use featureops_proto::internal::flag::off_variant;
-use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Flag, Rule};
+use featureops_proto::v1::Flag;
+use featureops_rules::{Side, exposure};
 use featureops_text::three_way::{self, Conflict, Item, Sides, kept};
-
-use super::end::basis_points;
 
 /// Bounds the work, because each conflict is looked up in the flag's history. An end with more fails.
 const MAX_CONFLICTS: usize = 50;
@@ -63,45 +60,20 @@ pub fn take_back(
     })
 }
 
-/// Whether someone may get a variant `after` that they do not get `before`, other than the one that means off. In doubt they may.
-pub fn raises_exposure(before: &Flag, after: &Flag) -> bool {
+/// Whether someone may get a variant `after` that they do not get `before`, other than the one that means off.
+/// The end is meant to bring back values and the safe variant, so those do not count.
+pub fn reaches_more_users(before: &Flag, after: &Flag) -> bool {
+    let mut variants = after.variants.clone();
+    variants.extend(before.variants.clone());
     let [before, after] = [before, after].map(|flag| Flag {
         trip: None,
+        safe_variant: off_variant(flag).cloned(),
+        variants: variants.clone(),
         ..flag.clone()
     });
-    let off = off_variant(&before);
-    let is_on = |variant: &String| Some(variant) != off;
 
-    let raises_share = lint::partition(&before, &after).iter().any(|part| {
-        let mut variants = part.after.keys().filter(|variant| is_on(variant));
-        variants
-            .any(|variant| basis_points(&part.after, variant) > basis_points(&part.before, variant))
-    });
-    let is_new_ramp =
-        |rule: &Rule| matches!(rule.serve, Some(Serve::Ramp(_))) && !before.rules.contains(rule);
-
-    let adds_override = after
-        .forced
-        .iter()
-        .any(|(user, variant)| is_on(variant) && before.forced.get(user) != Some(variant));
-    let lifts_override = before
-        .forced
-        .iter()
-        .any(|(user, variant)| !is_on(variant) && !after.forced.contains_key(user));
-
-    // Users who fail a prerequisite get the default.
-    let mut required = before.prerequisites.iter();
-    let opens_gate = required.any(|needed| !after.prerequisites.contains(needed))
-        || before.prerequisites != after.prerequisites && after.default_variant.iter().any(is_on);
-
-    raises_share
-        || after.rules.iter().any(is_new_ramp)
-        || adds_override
-        || lifts_override
-        || opens_gate
-        || off != off_variant(&after)
-        || before.targeting != after.targeting
-        || after.for_clients && !before.for_clients
+    // A timeline has no clock, so ramps are compared over their whole length.
+    exposure(Side::alone(&before), Side::alone(&after), 0).may_rise()
 }
 
 /// What an end has to tell about other people's changes. Empty if it met none.

@@ -417,7 +417,11 @@ impl Timeline {
                 definition::keep_buckets(definition::flag(ended.flag.clone()), &self.flag);
             featureops_state::settle_sticky_splits(&mut written, Some(&self.flag)).ok()?;
             featureops_evaluation::check(&written, &self.environment).ok()?;
-            if partial_end::raises_exposure(&self.flag, &ended.flag) {
+            let settled = Flag {
+                rules: written.rules,
+                ..ended.flag.clone()
+            };
+            if partial_end::reaches_more_users(&self.flag, &settled) {
                 return None;
             }
         }

@@ -1,12 +1,13 @@
 //! Fills in a rollout's defaults, and works out the flag at its first stage.
 
 use featureops_automation::guard::{defaults, queries, readers};
-use featureops_core::definition::{self, covers, keep_buckets};
+use featureops_core::definition::{self, keep_buckets};
 use featureops_core::refusal::Hinted as _;
 use featureops_core::targeting::drawing;
 use featureops_core::targeting::edit::{self, refuse};
 use featureops_core::targeting::share::{ALL, same_conditions, serves};
 use featureops_core::{Core, refusal};
+use featureops_evaluation::lint::covers;
 use featureops_guard::report::plain_readings::is_business_metric_per_event;
 use featureops_guard::suggest::{refusals, with_defaults};
 use featureops_proto::internal::flag::on_variant;
