@@ -19,6 +19,7 @@ mod exclusions;
 mod facts;
 mod guards;
 mod history_of_flag;
+mod holds;
 mod invariants;
 mod leaders;
 mod linear;
@@ -71,7 +72,7 @@ pub fn tripped_at(seen: &Seen, flag: &str, version: u64) -> bool {
 /// audit.
 const WITHOUT_WRITES: &[&str] = &[
     "I", "R2", "R3", "R4", "H1c", "H1r", "H2", "H3", "H4", "H4t", "H5", "H5a", "H5n", "H5s", "H5v",
-    "H6", "H8", "F1", "G1", "G2", "H1", "O3", "S1", "U1", "C1", "V",
+    "H6", "H8", "F1", "G1", "G2", "G3", "H1", "O3", "S1", "U1", "C1", "V",
 ];
 
 /// Whether a property applies to this run.
@@ -162,6 +163,11 @@ pub const ALL: &[(&str, &str, Check)] = &[
         "G2",
         "advice is taken whole and on time, or not at all",
         advice::taken,
+    ),
+    (
+        "G3",
+        "no automatic increase under a hold",
+        holds::no_increase,
     ),
     ("O1", "an owner's decisions are in order", ownership::rising),
     (

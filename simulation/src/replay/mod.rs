@@ -8,6 +8,7 @@ pub mod automation;
 pub mod cluster_log;
 pub mod compactions;
 pub mod exclusions;
+pub mod holds;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,6 +97,8 @@ pub struct ReplayedLog {
     pub automation: Automation,
     /// When a person had excluded a treatment.
     pub exclusions: Vec<exclusions::Period>,
+    /// The flags that were held when an automatic change or an agent's write was applied.
+    pub under_holds: Vec<holds::HeldFlag>,
 }
 
 /// How often a command was logged, and how often it was executed.
@@ -394,6 +397,7 @@ pub fn replay_log(
         };
 
         let guard_step = GuardStep::before(&state, &command);
+        let held_flags = holds::before(&state, &command);
         let reply = match state.apply(entry.position.index, &folded, &mut effects) {
             Ok(reply) => reply,
             Err(violation) => {
@@ -419,6 +423,7 @@ pub fn replay_log(
             &reply,
         ));
 
+        holds::record(&mut refolded.under_holds, &state, held_flags);
         exclusions::record(&mut refolded.exclusions, &state, &command, &reply, audited);
         if !command.request_id.is_empty() {
             note_arrival(&state, &command.request_id, audited, &mut refolded);
@@ -474,16 +479,23 @@ pub fn replay_log(
             }
         }
 
-        if places.contains(&state.position()) {
-            refolded.digests.push((state.position(), state.digest()));
-            let unsound = state.check().err().map(|violation| violation.to_string());
-            refolded.unsound = refolded.unsound.or(unsound);
-        }
+        note_digest(&state, &places, &mut refolded);
     }
 
     refolded.assigned = assigned;
     describe_final_state(&state, units, &mut refolded);
     refolded
+}
+
+/// Takes the digest and checks the invariants, if the state is at one of these positions.
+fn note_digest(state: &State, places: &BTreeSet<u64>, refolded: &mut ReplayedLog) {
+    if !places.contains(&state.position()) {
+        return;
+    }
+
+    refolded.digests.push((state.position(), state.digest()));
+    let unsound = state.check().err().map(|violation| violation.to_string());
+    refolded.unsound = refolded.unsound.take().or(unsound);
 }
 
 /// Notes what the state holds after the last entry: owners, flags, decisions, the audit log, counts and users.

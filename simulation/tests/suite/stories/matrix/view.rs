@@ -7,6 +7,9 @@ use featureops_proto::internal::{ListRpc, flag::definition};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{self, EvaluationError, Reason};
 use featureops_simulation::story::{Person, Story};
+use featureops_state::State;
+use featureops_state::standing::{self, Subject};
+use featureops_state::traffic::Hold;
 use featureops_terminal::render::{Named, json_line};
 use featureops_text::format::key_of;
 use featureops_text::rule::{describe_clause, describe_rule_in_percent};
@@ -84,6 +87,10 @@ pub struct View {
     pub requests: Vec<v1::ChangeRequest>,
     /// The name and status of each decision, newest first.
     pub decisions: Vec<(String, v1::decision::Status)>,
+    /// Those of `cart`.
+    pub holds: Vec<Hold>,
+    /// The names of the pending schedules that a freeze stops. It stops only increases.
+    pub frozen_schedules: Vec<String>,
 }
 
 fn evaluate_crowd(story: &Story, environment: &str, flag: &str) -> Vec<Served> {
@@ -141,6 +148,24 @@ fn pending_requests(reader: &Person<'_>) -> Vec<v1::ChangeRequest> {
     changes.into_iter().map(with_conflict).collect()
 }
 
+fn holds_of_cart(state: &State) -> Vec<Hold> {
+    let holds = state.holds("production", CART);
+    holds.iter().map(|active| active.hold).collect()
+}
+
+fn frozen_schedules(state: &State) -> Vec<String> {
+    let is_freeze = |reason: &standing::Reason| {
+        matches!(reason.hold(), Some(Hold::Freeze | Hold::Restore))
+            || matches!(reason, standing::Reason::MissedInFreeze { .. })
+    };
+    state
+        .standings("production")
+        .into_iter()
+        .filter(|entry| entry.subject == Subject::Schedule && entry.reasons.iter().any(is_freeze))
+        .map(|entry| entry.name)
+        .collect()
+}
+
 impl View {
     pub fn take(story: &Story, reader: &Person<'_>) -> Self {
         let rollouts = v1::ListRolloutsRequest {
@@ -193,6 +218,8 @@ impl View {
                 .iter()
                 .map(|decision| (key_of(&decision.name).to_owned(), decision.status()))
                 .collect(),
+            holds: story.host().replica.read(holds_of_cart),
+            frozen_schedules: story.host().replica.read(frozen_schedules),
         }
     }
 

@@ -185,7 +185,9 @@ impl Disturbances {
             let starts = view
                 .pending_schedules()
                 .filter(|schedule| !schedule.intent.iter().any(|intent| intent.is_end));
-            starts.filter(|_| view.is_frozen()).count()
+            starts
+                .filter(|schedule| view.frozen_schedules.contains(&schedule.name))
+                .count()
         };
         if frozen(after) > frozen(before) {
             let words: &[&str] = if before.is_frozen() {

@@ -83,13 +83,10 @@ fn is_kept(record: &Record, user: &User) -> bool {
     }
 }
 
-/// Whether the end of a freeze, a guardrail's pause or a rollback has let overdue schedules run, and has said so. Their effects are those of their own steps.
+/// Whether the end of a hold has let overdue schedules run, and has said so. Their effects are those of their own steps.
 pub fn has_released_schedules(record: &Record) -> bool {
     let Record { before, after, .. } = record;
-    let was_holding = before.is_frozen()
-        || before.is_held()
-        || before.cart().trip.is_some()
-        || before.cart().rollout_undone;
+    let was_holding = before.is_frozen() || before.is_held() || !before.holds.is_empty();
     was_holding
         && after.pending_schedules().count() < before.pending_schedules().count()
         && record.answer.text.contains(RELEASED)

@@ -36,19 +36,6 @@ const EXCEPTIONS: &[Exception] = &[
         checks: &["outsiders change nothing"],
         applies: |record, _| record.step.operation.name == "reject-request",
     },
-    // A freeze holds a timed ramp at its share, and moves its dates by the freeze's length.
-    Exception {
-        checks: &[
-            "other fields keep their value",
-            "undoing restores",
-            "every change is told",
-        ],
-        applies: |record, finding| {
-            let is_about_ramp =
-                finding.evidence.contains("ramp on") || finding.evidence.contains("freeze");
-            record.step.operation.command.starts_with("freeze") && is_about_ramp
-        },
-    },
     // An archived flag that comes back has its guardrails again.
     Exception {
         checks: &[

@@ -1,6 +1,7 @@
 //! A team's rules bind at every door. They are judged by a write's effect, whatever its kind.
 
 use featureops_proto::v1;
+use featureops_state::traffic::Hold;
 use featureops_text::format::key_of;
 
 use super::edits::{changed, has_released_schedules, moved};
@@ -160,11 +161,15 @@ pub fn teams(record: &Record) -> Vec<Finding> {
     findings
 }
 
-/// In a freeze, in a guardrail's pause and after a rollback, only a person's command gives `cart` to more users.
+/// In a freeze, in a guardrail's pause, after a rollback and while one is proposed, only a person's command gives `cart` to more users.
 pub fn pause(record: &Record) -> Vec<Finding> {
     let is_paused = |view: &View| {
         let cart = view.cart();
-        view.is_frozen() || view.is_held() || cart.trip.is_some() || cart.rollout_undone
+        let awaits_person = [Hold::Proposal, Hold::LeftPause]
+            .iter()
+            .any(|hold| view.holds.contains(hold));
+        let is_rolled_back = cart.trip.is_some() || cart.rollout_undone;
+        view.is_frozen() || view.is_held() || is_rolled_back || awaits_person
     };
     let start = match record.actor {
         Actor::Agent => &record.before,

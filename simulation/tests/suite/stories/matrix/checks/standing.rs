@@ -171,12 +171,20 @@ pub fn visible(record: &Record) -> Vec<Finding> {
         .collect()
 }
 
+/// Whether these tasks of the node have made all of a flag's new versions.
+fn is_only_by(tasks: &[&str], history: &str) -> bool {
+    let versions_by = |task: &&str| {
+        let principal = format!(r#""kind":"SYSTEM","id":"{task}""#);
+        history.matches(principal.as_str()).count()
+    };
+    tasks.iter().map(versions_by).sum::<usize>() == history.matches("flagVersion").count()
+}
+
 /// Whether a flag's only new versions are those of a guardrail that has paused it meanwhile. They are told in the guard's name.
 fn is_guards_work(record: &Record, history: &str) -> bool {
     let has_decided = record.after.decisions.len() > record.before.decisions.len();
     let has_paused = has_decided && record.after.is_held();
-    let by_guard = history.matches(r#""kind":"SYSTEM","id":"guard""#).count();
-    has_paused && by_guard == history.matches("flagVersion").count()
+    has_paused && is_only_by(&["guard", "clock"], history)
 }
 
 pub fn told(record: &Record) -> Vec<Finding> {
@@ -197,6 +205,11 @@ pub fn told(record: &Record) -> Vec<Finding> {
         {
             continue;
         }
+        // A freeze or a prerequisite stops a ramp without editing its flag. The stop is told in the clock's name.
+        let is_clocks_work = told
+            .history
+            .as_deref()
+            .is_some_and(|history| is_only_by(&["clock"], history));
         let places = [
             ("history", told.history.as_ref()),
             ("audit log", Some(&told.audit)),
@@ -219,7 +232,7 @@ pub fn told(record: &Record) -> Vec<Finding> {
                 }
                 _ => record.actor.name(),
             };
-            if is_scheduled {
+            if is_scheduled || is_clocks_work {
                 continue;
             }
             if !text.contains(author) {
