@@ -232,18 +232,22 @@ impl<'a> Comparison<'a> {
             return Ok(vec![Step::fixed(Formula::ALWAYS, fixed_result(flag, role))]);
         }
         let default = default_of(flag);
+        let holdouts = || {
+            flag.held_variants
+                .iter()
+                .filter(|held| held.applies_to(flag))
+        };
         let mut steps = override_steps(audiences, flags, when);
 
         if !flag.prerequisites.is_empty() {
             let unmet = !self.meets_prerequisites(audiences, flag, when)?;
-            steps.extend(held_steps(audiences, unmet, &flag.held_variants));
+            steps.extend(held_steps(audiences, unmet, holdouts()));
             steps.push(Step::fixed(unmet, default));
         }
 
         for rule in &flag.rules {
             let audience = audiences.matching(&rule.conditions, when);
-            let holdouts = flag.held_variants.iter();
-            let replacing = holdouts.filter(|held| held.shipped_rules.contains(&rule.id));
+            let replacing = holdouts().filter(|held| held.shipped_rules.contains(&rule.id));
             steps.extend(held_steps(audiences, audience, replacing));
             steps.push(Step {
                 audience,
@@ -253,7 +257,7 @@ impl<'a> Comparison<'a> {
         }
 
         steps.extend(targeting_steps(audiences, flag));
-        steps.extend(held_steps(audiences, Formula::ALWAYS, &flag.held_variants));
+        steps.extend(held_steps(audiences, Formula::ALWAYS, holdouts()));
         steps.push(Step {
             audience: Formula::ALWAYS,
             draw: match &flag.allocation {
