@@ -4,39 +4,22 @@ use std::collections::BTreeSet;
 
 use featureops_core::usage::rule_attributes::{is_attribute, variables};
 use featureops_core::{Core, definition, refusal};
-use featureops_evaluation::lint::{Audience, Serving, audiences};
+use featureops_evaluation::lint::audiences;
 use featureops_evaluation::{CompiledFlag, Context, Snapshot, compile, evaluate_flag};
 use featureops_proto::timestamp;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, FlagDraft, Ramp, Rule, ScheduledChange, ValueType};
+use featureops_rules::{Side, exposure, safe_variant};
 use prost_types::Struct;
 use tonic::Status;
 
 /// Whether the draft gives the variant that means off to more users, and no other variant to anybody new.
 pub(super) fn is_withdrawal(before: &Flag, after: &Flag, now_ms: i64) -> bool {
-    let Some(off) = featureops_proto::internal::flag::off_variant(before) else {
-        return false;
-    };
-    let [present, drafted] = Serving::around(before, after, now_ms);
-    let audiences = audiences(present.fixed(), drafted.fixed());
-    let gives_nothing = |audience: &Audience| {
-        let has_not_grown = |(variant, share): (&String, &f64)| {
-            variant == off || audience.before.get(variant).is_some_and(|had| share <= had)
-        };
-        !audience.before.is_empty()
-            && !audience.after.is_empty()
-            && audience.after.iter().all(has_not_grown)
-    };
+    let rises =
+        |from: &Flag, to: &Flag| exposure(Side::alone(from), Side::alone(to), now_ms).may_rise();
+    let off = featureops_proto::internal::flag::off_variant(before);
 
-    // A change of either could give a variant to users outside the audiences, unless the flag ends up off.
-    let has_same_exceptions = after.disabled
-        || (&before.forced, &before.prerequisites) == (&after.forced, &after.prerequisites);
-    before.variants == after.variants
-        && has_same_exceptions
-        && audiences.iter().all(gives_nothing)
-        && audiences
-            .iter()
-            .any(|audience| audience.before != audience.after)
+    off.is_some() && off == safe_variant(before) && !rises(before, after) && rises(after, before)
 }
 
 /// The flag as `SetFlag` would leave it.

@@ -104,6 +104,39 @@ fn the_end_of_an_edit_restores_the_rules_unless_that_gives_users_the_flag_in_a_f
 }
 
 #[test]
+fn a_freeze_holds_an_end_that_hands_users_to_a_rule_behind_it() {
+    const LIMIT: &str = r#"country = "JP" -> split on=50%,off=50%"#;
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let in_japan = |key: &str| users_in_country_with(&operator, "JP", key, USERS);
+        let parse = |text: &str, id: &str| featureops_text::rule::parse_rule(text, id).unwrap();
+        for (key, behind) in [
+            ("shadowing", r#"country in ["JP", "KR"] -> on"#),
+            ("apart", r#"country = "KR" -> on"#),
+        ] {
+            operator.run(&format!("flag create {key}"));
+            operator.run(&format!(
+                "flag set {key} --update --rule 'behind: {behind}'"
+            ));
+            let rules = vec![parse(LIMIT, "limit"), parse(behind, "behind")];
+            set_rules_for_a_day(story, key, rules);
+        }
+        let limited = in_japan("shadowing");
+        assert!((1..USERS).contains(&limited), "{limited}");
+        assert_ne!(in_japan("apart"), 0);
+
+        operator.run("freeze add --for 2d --reason holidays");
+        story.skip(DAY + MINUTE);
+        assert_eq!(in_japan("shadowing"), limited);
+        assert_eq!(in_japan("apart"), 0);
+
+        story.skip(DAY);
+        story.wait(MINUTE);
+        assert_eq!(in_japan("shadowing"), USERS);
+    });
+}
+
+#[test]
 fn the_end_of_an_edit_never_raises_a_share_that_a_colleague_has_lowered() {
     Story::play(1, |story| {
         let operator = story.operator();

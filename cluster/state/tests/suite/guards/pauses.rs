@@ -7,6 +7,8 @@ use super::*;
 
 const ROLLOUT: &str = "environments/production/rollouts/checkout";
 const MINUTE_MS: i64 = 60_000;
+/// Before the raise, the state machine judges a write by its form. After it, by who gets what.
+const LEVELS: [u32; 2] = [levels::APPROVAL_BY_EFFECT, featureops_state::FEATURE_LEVEL];
 
 fn split(basis_points: u32) -> Serve {
     let variants = [("on", basis_points), ("off", 10_000 - basis_points)].map(
@@ -128,35 +130,37 @@ fn assert_agent_is_refused(driver: &mut Driver, command: Command, cause: &str) {
 
 #[test]
 fn a_pause_outlasts_the_rollout_that_an_agent_ends() {
-    let protections: [fn(&mut Driver); 3] = [pause, step_back, undo];
-    let endings: [fn(&Driver) -> Command; 4] = [
-        |_| change_rollout(RolloutAction::Cancel),
-        |driver| edited(driver, |flag| flag.disabled = true),
-        |_| set(boolean_flag("checkout")),
-        |_| {
-            Command::ArchiveFlag(log::ArchiveFlag {
-                name: FLAG.into(),
-                ..Default::default()
-            })
-        },
-    ];
+    for level in LEVELS {
+        let protections: [fn(&mut Driver); 3] = [pause, step_back, undo];
+        let endings: [fn(&Driver) -> Command; 4] = [
+            |_| change_rollout(RolloutAction::Cancel),
+            |driver| edited(driver, |flag| flag.disabled = true),
+            |_| set(boolean_flag("checkout")),
+            |_| {
+                Command::ArchiveFlag(log::ArchiveFlag {
+                    name: FLAG.into(),
+                    ..Default::default()
+                })
+            },
+        ];
 
-    for protect in protections {
-        for ending in endings {
-            let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
-            let widen = || set(flag_at("checkout", 9_000));
-            protect(&mut driver);
-            assert_agent_is_refused(&mut driver, widen(), "guardrail");
+        for protect in protections {
+            for ending in endings {
+                let mut driver = rolling_out(level);
+                let widen = || set(flag_at("checkout", 9_000));
+                protect(&mut driver);
+                assert_agent_is_refused(&mut driver, widen(), "guardrail");
 
-            let end = ending(&driver);
-            done(driver.command_as(agent(), end));
-            driver.restart();
-            assert_agent_is_refused(&mut driver, widen(), "guardrail");
-            done(driver.command_as(agent(), set(boolean_flag("checkout"))));
-            assert_agent_is_refused(&mut driver, start_rollout("checkout", 100), "guardrail");
+                let end = ending(&driver);
+                done(driver.command_as(agent(), end));
+                driver.restart();
+                assert_agent_is_refused(&mut driver, widen(), "guardrail");
+                done(driver.command_as(agent(), set(boolean_flag("checkout"))));
+                assert_agent_is_refused(&mut driver, start_rollout("checkout", 100), "guardrail");
 
-            driver.done(set(flag_at("checkout", 200)));
-            done(driver.command_as(agent(), widen()));
+                driver.done(set(flag_at("checkout", 200)));
+                done(driver.command_as(agent(), widen()));
+            }
         }
     }
 }
@@ -290,24 +294,26 @@ fn schedule_rules(driver: &mut Driver, rules: Vec<v1::Rule>) {
 
 #[test]
 fn a_pause_holds_a_smaller_share_that_reaches_other_users() {
-    for (variant, attribute, due) in [("on", "", 1), ("beta", "", 0), ("on", "account", 0)] {
-        let mut driver = rolling_out(levels::APPROVAL_BY_EFFECT);
-        let command = edited(&driver, |flag| {
-            flag.variants.insert("beta".into(), true.into());
-        });
-        driver.done(command);
+    for level in LEVELS {
+        for (variant, attribute, due) in [("on", "", 1), ("beta", "", 0), ("on", "account", 0)] {
+            let mut driver = rolling_out(level);
+            let command = edited(&driver, |flag| {
+                flag.variants.insert("beta".into(), true.into());
+            });
+            driver.done(command);
 
-        let mut smaller = split(3_000);
-        if let Serve::Split(smaller) = &mut smaller {
-            smaller.variants[0].variant = variant.into();
-            smaller.attribute = attribute.into();
+            let mut smaller = split(3_000);
+            if let Serve::Split(smaller) = &mut smaller {
+                smaller.variants[0].variant = variant.into();
+                smaller.attribute = attribute.into();
+            }
+            schedule_rules(&mut driver, vec![rule("all", smaller)]);
+            pause(&mut driver);
+
+            driver.tick(2_000);
+            let found = driver.state.due_schedules(10).len();
+            assert_eq!(found, due, "{variant} {attribute}");
         }
-        schedule_rules(&mut driver, vec![rule("all", smaller)]);
-        pause(&mut driver);
-
-        driver.tick(2_000);
-        let found = driver.state.due_schedules(10).len();
-        assert_eq!(found, due, "{variant} {attribute}");
     }
 }
 
@@ -369,30 +375,32 @@ fn a_resume_that_is_exempt_from_approval_overrules_no_guardrail() {
 
 #[test]
 fn a_revert_needs_approval_if_a_variant_gets_traffic_back() {
-    for (weights, needs_approval) in [([7_000, 3_000], true), ([3_000, 7_000], false)] {
-        let mut driver = Driver::new();
-        let number = driver.running();
-        driver.raise(levels::APPROVAL_BY_EFFECT);
-        driver.tick(6_000);
-        let (stamp, decision) = driver.reallocation(number, &weights);
-        let name = done(driver.submit(stamp, decision)).decision;
+    for level in LEVELS {
+        for (weights, needs_approval) in [([7_000, 3_000], true), ([3_000, 7_000], false)] {
+            let mut driver = Driver::new();
+            let number = driver.running();
+            driver.raise(level);
+            driver.tick(6_000);
+            let (stamp, decision) = driver.reallocation(number, &weights);
+            let name = done(driver.submit(stamp, decision)).decision;
 
-        require_approval(&mut driver);
-        let revert = Command::ResolveDecision(log::ResolveDecision {
-            name,
-            resolution: Resolution::Revert.into(),
-            note: "The data were wrong".into(),
-        });
+            require_approval(&mut driver);
+            let revert = Command::ResolveDecision(log::ResolveDecision {
+                name,
+                resolution: Resolution::Revert.into(),
+                note: "The data were wrong".into(),
+            });
 
-        if needs_approval {
-            assert_eq!(driver.refused(revert), "NOT_PERMITTED");
-        } else {
-            driver.done(revert);
-            let record = driver.state.audit_from(1, 1_000).pop().unwrap();
-            assert!(
-                record.detail.ends_with("REVERTED: The data were wrong"),
-                "{record:?}"
-            );
+            if needs_approval {
+                assert_eq!(driver.refused(revert), "NOT_PERMITTED");
+            } else {
+                driver.done(revert);
+                let record = driver.state.audit_from(1, 1_000).pop().unwrap();
+                assert!(
+                    record.detail.ends_with("REVERTED: The data were wrong"),
+                    "{record:?}"
+                );
+            }
         }
     }
 }
@@ -420,51 +428,55 @@ fn freeze(driver: &mut Driver, minutes: Option<[i64; 2]>) {
 
 #[test]
 fn in_a_freeze_an_agent_can_only_narrow() {
-    let mut driver = Driver::at_level(levels::APPROVAL_BY_EFFECT);
-    driver.done(set(flag_at("checkout", 3_000)));
-    freeze(&mut driver, Some([0, 60]));
+    for level in LEVELS {
+        let mut driver = Driver::at_level(level);
+        driver.done(set(flag_at("checkout", 3_000)));
+        freeze(&mut driver, Some([0, 60]));
 
-    for command in [
-        set(flag_at("checkout", 3_100)),
-        set(flag_at("new", 100)),
-        start_rollout("checkout", 5_000),
-        edited(&driver, |flag| flag.safe_variant = Some("on".into())),
-    ] {
-        assert_agent_is_refused(&mut driver, command, "freeze");
+        for command in [
+            set(flag_at("checkout", 3_100)),
+            set(flag_at("new", 100)),
+            start_rollout("checkout", 5_000),
+            edited(&driver, |flag| flag.safe_variant = Some("on".into())),
+        ] {
+            assert_agent_is_refused(&mut driver, command, "freeze");
+        }
+
+        let exclusion = edited(&driver, |flag| {
+            flag.rules
+                .insert(0, rule("none", Serve::Variant("off".into())));
+        });
+        for command in [
+            exclusion,
+            set(boolean_flag("checkout")),
+            set(boolean_flag("new")),
+        ] {
+            done(driver.command_as(agent(), command));
+        }
+
+        driver.done(set(flag_at("checkout", 4_000)));
+        driver.tick(60 * MINUTE_MS);
+        done(driver.command_as(agent(), set(flag_at("checkout", 5_000))));
     }
-
-    let exclusion = edited(&driver, |flag| {
-        flag.rules
-            .insert(0, rule("none", Serve::Variant("off".into())));
-    });
-    for command in [
-        exclusion,
-        set(boolean_flag("checkout")),
-        set(boolean_flag("new")),
-    ] {
-        done(driver.command_as(agent(), command));
-    }
-
-    driver.done(set(flag_at("checkout", 4_000)));
-    driver.tick(60 * MINUTE_MS);
-    done(driver.command_as(agent(), set(flag_at("checkout", 5_000))));
 }
 
 #[test]
 fn in_a_freeze_an_agent_cannot_turn_off_a_flag_that_is_safe_when_on() {
-    let mut driver = Driver::at_level(levels::APPROVAL_BY_EFFECT);
-    driver.done(set(v1::Flag {
-        safe_variant: Some("on".into()),
-        ..flag_at("checkout", 9_000)
-    }));
-    freeze(&mut driver, Some([0, 60]));
+    for level in LEVELS {
+        let mut driver = Driver::at_level(level);
+        driver.done(set(v1::Flag {
+            safe_variant: Some("on".into()),
+            ..flag_at("checkout", 9_000)
+        }));
+        freeze(&mut driver, Some([0, 60]));
 
-    let turn_off = edited(&driver, |flag| {
-        flag.disabled = true;
-        flag.disabled_serves_safe = true;
-        flag.disabled_serves_off = true;
-    });
-    assert_agent_is_refused(&mut driver, turn_off, "freeze");
+        let turn_off = edited(&driver, |flag| {
+            flag.disabled = true;
+            flag.disabled_serves_safe = true;
+            flag.disabled_serves_off = true;
+        });
+        assert_agent_is_refused(&mut driver, turn_off, "freeze");
+    }
 }
 
 /// A ramp between these minutes of the run.
@@ -620,4 +632,111 @@ fn a_proposed_undo_outlasts_an_agents_cancellation_as_a_kill_switch() {
     driver.done(resolve(&name, Resolution::Approve));
     let flag = driver.state.flag("production", "checkout").unwrap();
     assert!(flag.trip.is_some());
+}
+
+fn in_segment(id: &str, serve: Serve) -> v1::Rule {
+    let condition = v1::Condition {
+        operator: v1::condition::Operator::InSegment.into(),
+        values: vec![id.into()],
+        ..Default::default()
+    };
+    v1::Rule {
+        conditions: vec![condition],
+        ..rule(id, serve)
+    }
+}
+
+fn change_list(segment: &str, add: &[u64], remove: &[u64]) -> Command {
+    Command::UpdateSegmentUnits(log::UpdateSegmentUnits {
+        name: format!("environments/production/segments/{segment}"),
+        unit_key_id: 7,
+        add: add.to_vec(),
+        remove: remove.to_vec(),
+        client_hashes: Vec::new(),
+    })
+}
+
+/// `checkout` requires `parent`, limits the segment `limited` to 20%, and serves all other `testers`.
+fn with_dependencies() -> Driver {
+    let mut driver = Driver::at_level(featureops_state::FEATURE_LEVEL);
+    for id in ["blocked", "limited", "testers"] {
+        let segment = v1::Segment {
+            name: format!("environments/production/segments/{id}"),
+            ..Default::default()
+        };
+        driver.done(Command::SetSegment(log::SetSegment {
+            segment: Some(segment),
+            etag: String::new(),
+        }));
+        driver.done(change_list(id, &[1, 2], &[]));
+    }
+
+    driver.done(set(flag_at("parent", 5_000)));
+    driver.done(set(v1::Flag {
+        prerequisites: vec![v1::Prerequisite {
+            flag: "parent".into(),
+            variants: vec!["on".into()],
+        }],
+        rules: vec![
+            in_segment("blocked", Serve::Variant("off".into())),
+            in_segment("limited", split(2_000)),
+            in_segment("testers", Serve::Variant("on".into())),
+        ],
+        ..boolean_flag("checkout")
+    }));
+    driver
+}
+
+#[test]
+fn under_any_hold_an_agent_may_do_exactly_what_gives_nobody_the_variant() {
+    type Begin = fn(&mut Driver);
+    let holds: [(Begin, &str); 3] = [
+        (|driver| freeze(driver, Some([0, 60])), "freeze"),
+        (
+            |driver| {
+                driver.done(guard("errors", "rate"));
+                claim(driver, 1);
+                done(act(driver, GuardAction::Hold, 2_000));
+            },
+            "a guardrail has paused traffic increases of flag checkout",
+        ),
+        (
+            |driver| {
+                driver.done(Command::TripFlag(log::TripFlag {
+                    name: FLAG.into(),
+                    reason: "Refunds fail".into(),
+                    ..Default::default()
+                }));
+            },
+            "flag checkout wait, because the flag is tripped",
+        ),
+    ];
+
+    for (hold, cause) in holds {
+        let mut driver = with_dependencies();
+        hold(&mut driver);
+
+        for command in [
+            // The limited testers would get the rule behind it.
+            edited(&driver, |flag| drop(flag.rules.remove(1))),
+            edited(&driver, |flag| flag.rules.swap(1, 2)),
+            edited(&driver, |flag| flag.prerequisites.clear()),
+            set(flag_at("parent", 6_000)),
+            change_list("testers", &[3], &[]),
+            change_list("blocked", &[], &[1]),
+            change_list("limited", &[], &[1]),
+        ] {
+            assert_agent_is_refused(&mut driver, command, cause);
+        }
+
+        let without_testers = edited(&driver, |flag| flag.rules.truncate(2));
+        for command in [
+            set(flag_at("parent", 4_000)),
+            change_list("testers", &[], &[1]),
+            change_list("blocked", &[3], &[]),
+            without_testers,
+        ] {
+            done(driver.command_as(agent(), command));
+        }
+    }
 }

@@ -287,7 +287,8 @@ fn only_a_prerequisite_that_fewer_users_meet_is_named() {
         operator.run_all(&["flag create base", "flag on base --share 20%"]);
         start_experiment(operator, "");
         let require = "flag set label --update --prerequisite base=on";
-        assert_asks(operator, require, &["The prerequisite base"]);
+        // Whoever fails it gets the safe variant, so this only lowers exposure.
+        assert_warns(operator, require, &["The prerequisite base"]);
 
         let for_germany = r#"flag on base --for 'country = "DE"'"#;
         assert_quiet(operator, &["flag on base --share 50%", for_germany]);
