@@ -1,7 +1,7 @@
 //! `team list|set|assign|delete`.
 
 use clap::{Args, Subcommand};
-use featureops_proto::internal::person::stored_id;
+use featureops_proto::internal::person::{is_same, stored_id};
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page};
@@ -135,6 +135,13 @@ pub async fn check_exists(session: &Session, team: &str) -> Result<(), Failure> 
     ))
 }
 
+/// Whether removing one name takes another off a team. An address also takes the names of all of its person's tokens.
+fn takes_off(removed: &str, listed: &str) -> bool {
+    let removed_id = stored_id(removed);
+    let listed_id = stored_id(listed);
+    removed_id == listed_id || (removed.contains('@') && is_same(&removed_id, &listed_id))
+}
+
 async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     let name = format!("teams/{}", args.team);
     let writer = session.writer(&args.write)?;
@@ -150,15 +157,11 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         ..held.unwrap_or_default()
     };
 
-    let is_among = |people: &[String], person: &str| {
-        let id = stored_id(person);
-        people.iter().any(|other| stored_id(other) == id)
+    let is_listed = |removed: &str| {
+        let mut people = team.members.iter().chain(&team.reviewers);
+        people.any(|listed| takes_off(removed, listed))
     };
-    if let Some(unknown) = args
-        .remove
-        .iter()
-        .find(|person| !is_among(&team.members, person) && !is_among(&team.reviewers, person))
-    {
+    if let Some(unknown) = args.remove.iter().find(|removed| !is_listed(removed)) {
         return Err(Failure::usage(format!(
             "{unknown} is not in the team {}; see 'featureops team list'",
             args.team
@@ -169,7 +172,7 @@ async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         (&mut team.members, args.member),
         (&mut team.reviewers, args.reviewer),
     ] {
-        all.retain(|person| !is_among(&args.remove, person));
+        all.retain(|listed| !args.remove.iter().any(|removed| takes_off(removed, listed)));
         all.extend(added);
         all.sort();
     }

@@ -28,6 +28,8 @@ pub const MAX_OPERATIONS: usize = 2_000;
 pub const KEPT: usize = 2_000;
 /// The id of an environment's [`ChangePolicy`].
 pub const POLICY: &str = "approval";
+/// How the warning begins that gives the reason of a failed end.
+pub const END_FAILED: &str = "Its end failed";
 
 impl Resource for ChangeRecord {
     const COLLECTION: &'static str = "changes";
@@ -227,7 +229,7 @@ impl State {
             review.warnings.insert(
                 0,
                 format!(
-                    "Its end failed, so change {} yourself: {}.",
+                    "{END_FAILED}, so change {} yourself: {}.",
                     end.flag, end.reason
                 ),
             );

@@ -21,15 +21,15 @@ fn is_in_id(character: char) -> bool {
     character.is_ascii_alphanumeric() || "._-:".contains(character)
 }
 
-/// Replaces each word that is one of the ids.
-fn without_ids(text: &str, ids: &BTreeSet<String>) -> String {
+/// Replaces each word that is a hidden id.
+fn without_ids(text: &str, is_hidden: impl Fn(&str) -> bool) -> String {
     let mut result = String::new();
     for piece in text.split_inclusive(|character: char| !is_in_id(character)) {
         let whole = piece.trim_end_matches(|character: char| !is_in_id(character));
 
         // A full stop or a colon can belong to the id, or follow it.
         let mut words = [whole, whole.trim_end_matches(['.', ':'])].into_iter();
-        match words.find(|word| ids.contains(*word)) {
+        match words.find(|word| is_hidden(word)) {
             Some(id) => result.push_str(&piece.replacen(id, HIDDEN, 1)),
             None => result.push_str(piece),
         }
@@ -161,11 +161,22 @@ impl State {
             }
         }
 
+        let is_related = |id: &str| related.contains(id);
         Refusal {
-            message: without_ids(&refusal.message, &related),
-            value: without_ids(&refusal.value, &related),
+            message: without_ids(&refusal.message, is_related),
+            value: without_ids(&refusal.value, is_related),
             ..refusal
         }
+    }
+
+    /// Why the schedule or change request with this name has failed, for a reader who sees only the flags with a prefix.
+    ///
+    /// The reason outlasts the relation that caused it, so every other flag's key is hidden, also that of an archived one.
+    #[must_use]
+    pub fn failure_for(&self, prefix: &str, name: &str, reason: &str) -> String {
+        without_ids(reason, |id| {
+            !id.starts_with(prefix) && self.flag_record(part(name, 1), id).is_some()
+        })
     }
 }
 
@@ -175,9 +186,9 @@ mod tests {
 
     #[test]
     fn only_whole_ids_are_hidden() {
-        let ids = BTreeSet::from(["art".to_owned(), "v1.".to_owned()]);
+        let is_hidden = |id: &str| ["art", "v1."].contains(&id);
         assert_eq!(
-            without_ids("cart -> art -> v1. (art-2, art): art.", &ids),
+            without_ids("cart -> art -> v1. (art-2, art): art.", is_hidden),
             "cart -> <hidden> -> <hidden> (art-2, <hidden>): <hidden>."
         );
     }

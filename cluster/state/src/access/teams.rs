@@ -262,7 +262,8 @@ impl State {
 
     /// Whether a name in a team stands for someone. Nothing else decides who is a member or a reviewer.
     ///
-    /// An address, in either spelling, is that of a person whom the console or single sign-on let in.
+    /// An address stands for its person's tokens, by password or by single sign-on. A token's name stands for that token alone,
+    /// because a name such as `ci:deploy.eu` need not be anyone's address.
     #[must_use]
     pub fn is_named(&self, who: &Principal, name: &str) -> bool {
         if let Some(group) = name.strip_prefix(GROUP) {
@@ -275,17 +276,7 @@ impl State {
         if name.contains('@') {
             return has_address(&who.id, name);
         }
-        if name == who.id {
-            return true;
-        }
-
-        // A token such as `ci:deploy` has a colon too, but no domain.
-        let has_domain = name
-            .rsplit_once(':')
-            .is_some_and(|(_, domain)| domain.contains('.'));
-        has_domain
-            && !self.is_below_current_level()
-            && person::address_of(name).is_some_and(|address| has_address(&who.id, &address))
+        name == who.id
     }
 
     /// The ids of someone's teams, in order.

@@ -454,8 +454,8 @@ impl State {
         kind: &entry::Command,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Refusal> {
-        self.check_teams(ctx, kind)?;
         self.check_flag_scope(&ctx.principal, kind)?;
+        self.check_teams(ctx, kind)?;
         self.execute_unchecked(ctx, kind, effects)
             .map_err(|refusal| self.hide_other_flags(&ctx.principal, kind, refusal))
     }

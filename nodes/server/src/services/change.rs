@@ -40,7 +40,7 @@ fn parse(name: &str) -> Result<(&str, &str), Status> {
 fn named(state: &State, done: &Done, sight: Sight<'_>) -> Option<ChangeRequest> {
     let (environment, id) = parse(&done.name).ok()?;
     let change = with_comments(state, state.stored(environment, id)?);
-    Some(shown(change, sight))
+    Some(shown(state, change, sight))
 }
 
 fn with_comments(state: &State, stored: Stored<ChangeRecord>) -> ChangeRequest {
@@ -54,10 +54,8 @@ fn with_comments(state: &State, stored: Stored<ChangeRecord>) -> ChangeRequest {
 }
 
 /// A change as a response has it: without the hashes of users, and without flags that the caller may not see.
-fn shown(mut change: ChangeRequest, sight: Sight<'_>) -> ChangeRequest {
-    if let Some(review) = &mut change.review {
-        sight.review(review);
-    }
+fn shown(state: &State, mut change: ChangeRequest, sight: Sight<'_>) -> ChangeRequest {
+    sight.change(state, &mut change);
     change.file.iter_mut().for_each(changes::file::hide_users);
     change
 }
@@ -187,7 +185,9 @@ impl ChangeService for Changes {
         caller.is_viewer = request.get_ref().as_viewer;
         let record = changes::prepare(&caller, self.carried_over(&caller, change)?).await?;
         let previewed = record.request.unwrap_or_default();
-        Ok(Response::new(shown(previewed, Sight::new(caller.grant()))))
+        let sight = Sight::new(caller.grant());
+        let answer = self.0.replica.read(|state| shown(state, previewed, sight));
+        Ok(Response::new(answer))
     }
 
     async fn submit_change(
@@ -311,7 +311,7 @@ impl ChangeService for Changes {
                     .message()
                     .clone_into(&mut change.conflict);
             }
-            Ok(shown(change, Sight::new(caller.grant())))
+            Ok(shown(&state, change, Sight::new(caller.grant())))
         })
         .await
     }
@@ -354,7 +354,7 @@ impl ChangeService for Changes {
                 };
 
                 change.file.iter_mut().for_each(|file| file.entries.clear());
-                shown(change, Sight::of(&extensions))
+                shown(&state, change, Sight::of(&extensions))
             })
             .filter(|change| request.state == 0 || change.state == request.state)
             .filter(|change| request.flag.is_empty() || change.flags.contains(&request.flag))

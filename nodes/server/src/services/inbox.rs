@@ -333,6 +333,11 @@ impl Collector<'_> {
         detail: String,
         time: Option<Timestamp>,
     ) {
+        let detail = if kind == Kind::FailedChange {
+            self.state.failure_for(self.prefix, &name, &detail)
+        } else {
+            detail
+        };
         self.items.push(Item {
             kind: kind.into(),
             name,

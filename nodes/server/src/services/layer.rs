@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::layer_service_server::LayerService;
-use featureops_core::Write;
 use featureops_core::definition::{holdout as holdout_definition, layer as definition};
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::sent;
+use featureops_core::{Write, refusal};
 use featureops_proto::log::{self, entry};
 use featureops_proto::v1::{
     DeleteHoldoutRequest, DeleteHoldoutResponse, DeleteLayerRequest, DeleteLayerResponse,
@@ -29,13 +29,16 @@ pub struct Layers(pub Arc<Host>);
 impl LayerService for Layers {
     async fn get_layer(&self, request: Request<GetLayerRequest>) -> Reply<Layer> {
         let sight = Sight::of(request.extensions());
-        let found = get(
-            &self.0,
-            &request.get_ref().name,
-            Collection::Layers,
-            State::layer,
-        )?;
-        Ok(found.map(|layer| self.0.replica.read(|state| sight.layer(state, layer))))
+        let text = &request.get_ref().name;
+        let wanted = name(text, Collection::Layers, "name")?;
+        let found = self.0.replica.read(|state| {
+            let layer = state.layer(wanted.environment, wanted.id)?;
+            let private = sight.private_layers(state, wanted.environment);
+            (!private.contains(&layer.name)).then(|| sight.layer(state, layer))
+        });
+        found
+            .map(Response::new)
+            .ok_or_else(|| refusal::not_found("name", text))
     }
 
     async fn list_layers(&self, request: Request<ListLayersRequest>) -> Reply<ListLayersResponse> {

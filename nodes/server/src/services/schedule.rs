@@ -25,6 +25,7 @@ use prost::Message as _;
 use tonic::{Request, Response, Status};
 
 use crate::changes::timeline::{BEFORE_STEPS, add_waits, describe, waits};
+use crate::services::sight::Sight;
 use crate::services::{get, written};
 
 /// The service.
@@ -120,12 +121,17 @@ impl ScheduleService for Schedules {
     }
 
     async fn get_schedule(&self, request: Request<GetScheduleRequest>) -> Reply<Schedule> {
-        get(
+        let sight = Sight::of(request.extensions());
+        let mut found = get(
             &self.0,
             &request.get_ref().name,
             Collection::Schedules,
             State::schedule,
-        )
+        )?;
+        self.0
+            .replica
+            .read(|state| sight.schedule(state, found.get_mut()));
+        Ok(found)
     }
 
     async fn list_schedules(
@@ -156,9 +162,12 @@ impl ScheduleService for Schedules {
             |schedule| id_of(&schedule.name, Collection::Schedules).to_owned(),
             |schedule| super::sees(&extensions, &schedule.flag),
         );
-        self.0
-            .replica
-            .read(|state| add_reasons(&mut schedules, state, environment));
+        self.0.replica.read(|state| {
+            add_reasons(&mut schedules, state, environment);
+            for schedule in &mut schedules {
+                Sight::of(&extensions).schedule(state, schedule);
+            }
+        });
 
         let mut timeline = Vec::new();
         if !(request.flag.is_empty() || schedules.is_empty()) && request.page_token.is_empty() {

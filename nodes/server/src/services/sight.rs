@@ -2,14 +2,19 @@
 //!
 //! The access table refuses requests about other flags. An answer to any other request passes through here if it can name one.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_analysis::run::stem_of;
 use featureops_core::access::grant::{Grant, granted};
 use featureops_proto::v1::consequence::Code;
-use featureops_proto::v1::{ChangeReview, Consequence, Consequences, Holdout, Layer, Segment};
+use featureops_proto::v1::{
+    ChangeRequest, ChangeReview, Consequence, Consequences, Holdout, Layer, Schedule, Segment,
+    change_request, schedule,
+};
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
+use featureops_state::changes::END_FAILED;
 use featureops_text::format::key_of;
 use featureops_text::internal::consequences::warnings;
 use tonic::Extensions;
@@ -59,27 +64,54 @@ impl<'a> Sight<'a> {
         layer
     }
 
-    /// The names of the layers that `experiment run --share` has named after an experiment out of sight. Lists leave them out.
-    pub fn private_layers(self, state: &State, environment: &str) -> Vec<String> {
+    /// The names of the layers that `experiment run --share` has named after an experiment out of sight. The caller finds none of them.
+    pub fn private_layers(self, state: &State, environment: &str) -> BTreeSet<String> {
+        let mut private = BTreeSet::new();
         if !self.is_limited() {
-            return Vec::new();
+            return private;
         }
 
-        let experiments = state.experiments(environment, "", usize::MAX);
-        let is_used_in_sight = |layer: &str| {
-            let mut all = experiments.iter();
-            all.any(|experiment| experiment.layer == layer && self.sees(&experiment.flag))
+        let mut in_sight = BTreeSet::new();
+        for experiment in state.experiments(environment, "", usize::MAX) {
+            let stem = stem_of(key_of(&experiment.name));
+            let layer = Name::format(environment, Collection::Layers, &experiment.layer);
+            if self.sees(&experiment.flag) {
+                in_sight.insert(layer);
+            } else if experiment.layer.starts_with(&stem) {
+                private.insert(layer);
+            }
+        }
+        &private - &in_sight
+    }
+
+    /// A failure is stored for all readers of the resource with this name, so it is narrowed for each of them.
+    fn failure(self, state: &State, name: &str, reason: &mut String) {
+        if let Some(grant) = self.0 {
+            *reason = state.failure_for(grant.flag_prefix(), name, reason);
+        }
+    }
+
+    pub fn schedule(self, state: &State, found: &mut Schedule) {
+        if found.state() == schedule::State::Failed {
+            self.failure(state, &found.name, &mut found.reason);
+        }
+    }
+
+    pub fn change(self, state: &State, change: &mut ChangeRequest) {
+        self.failure(state, &change.name, &mut change.conflict);
+        if change.state() == change_request::State::Failed {
+            self.failure(state, &change.name, &mut change.comment);
+        }
+
+        let Some(review) = &mut change.review else {
+            return;
         };
-        experiments
-            .iter()
-            .filter(|experiment| {
-                experiment
-                    .layer
-                    .starts_with(&stem_of(key_of(&experiment.name)))
-            })
-            .filter(|experiment| !is_used_in_sight(&experiment.layer))
-            .map(|experiment| Name::format(environment, Collection::Layers, &experiment.layer))
-            .collect()
+        self.review(review);
+        for warning in &mut review.warnings {
+            if warning.starts_with(END_FAILED) {
+                self.failure(state, &change.name, warning);
+            }
+        }
     }
 
     pub fn holdout(self, state: &State, mut holdout: Holdout) -> Holdout {

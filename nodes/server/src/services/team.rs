@@ -16,6 +16,7 @@ use featureops_state::State;
 use featureops_state::store::{
     CLUSTER, Stored, delete_record, parse_record_name, put_record, record_name,
 };
+use featureops_state::teams::GROUP;
 use tonic::{Request, Response, Status};
 
 use super::sight::Sight;
@@ -35,11 +36,18 @@ fn id_of<'a>(name: &'a str, field: &str) -> Result<&'a str, Status> {
 
 /// Lists each person once, by their address if both spellings are there. Whoever takes that name off the list removes the person.
 fn without_repeats(mut team: Team) -> Team {
+    let address_id = |person: &String| {
+        let is_address = person.contains('@') && !person.starts_with(GROUP);
+        is_address.then(|| stored_id(person))
+    };
+
     for people in [&mut team.members, &mut team.reviewers] {
-        let addresses = people.iter().filter(|person| person.contains('@'));
-        let with_address: BTreeSet<String> = addresses.map(|address| stored_id(address)).collect();
+        let with_address: BTreeSet<String> = people.iter().filter_map(address_id).collect();
         let mut ids = BTreeSet::new();
-        people.retain(|person| !with_address.contains(person) && ids.insert(stored_id(person)));
+        people.retain(|person| {
+            let id = address_id(person).unwrap_or_else(|| person.clone());
+            !with_address.contains(person) && ids.insert(id)
+        });
     }
     team
 }

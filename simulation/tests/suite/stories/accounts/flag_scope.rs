@@ -7,7 +7,7 @@ use std::collections::{BTreeSet, VecDeque};
 use axum::http::{Request, Response};
 use featureops_core::access::rules;
 use featureops_proto::v1;
-use featureops_simulation::story::{Person, Story};
+use featureops_simulation::story::{HOUR, MINUTE, Person, Story};
 use prost::Message as _;
 use prost_types::{DescriptorProto, FieldMask, FileDescriptorSet};
 use serde_json::{Map, Value, json};
@@ -190,6 +190,13 @@ fn no_read_of_the_api_names_another_flag() {
 
         let teams = tuner.call(v1::ListTeamsRequest {}).unwrap().teams;
         assert_eq!(teams[0].flags, 0);
+
+        // This layer is named after its experiment.
+        let private = || v1::GetLayerRequest {
+            name: format!("{PARENT}/layers/alpaca"),
+        };
+        admin.call(private()).unwrap();
+        assert_eq!(tuner.call(private()).unwrap_err().code(), Code::NotFound);
     });
 }
 
@@ -300,6 +307,54 @@ fn the_reviewer_of_a_limited_tokens_request_sees_the_other_flags() {
             "change submit --id mine --request-approval --reason Closing -- flag off cart";
         tuner.confirming().run(request);
         assert_says(&admin.run("change show mine"), "aardvark");
+    });
+}
+
+#[test]
+fn only_a_reader_who_sees_the_other_flag_is_told_that_it_failed_a_schedule() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let admin = admin.confirming();
+        let tuner = admin.invite("tuner", LIMITED);
+        admin.run("flag create cart");
+        admin.run("flag create aardvark");
+        admin.run("change submit --id retire --at +1h --reason Unused -- flag archive cart");
+        admin.run("flag set aardvark --update --prerequisite cart=on");
+        story.skip(HOUR);
+        story.wait(MINUTE);
+
+        // The reason stays when its cause is gone.
+        admin.run("flag archive aardvark");
+        let finished = v1::ListSchedulesRequest {
+            parent: PARENT.to_owned(),
+            show_finished: true,
+            ..Default::default()
+        };
+        let schedules = admin.call(finished).unwrap().schedules;
+
+        for (method, request) in [
+            (
+                "ScheduleService/GetSchedule",
+                json!({"name": schedules[0].name}),
+            ),
+            (
+                "ScheduleService/ListSchedules",
+                json!({"parent": PARENT, "showFinished": true}),
+            ),
+            (
+                "ChangeService/GetChange",
+                json!({"name": format!("{PARENT}/changes/retire")}),
+            ),
+            ("ChangeService/ListChanges", json!({"parent": PARENT})),
+            ("OverviewService/GetInbox", json!({})),
+        ] {
+            let path = format!("/featureops.v1.{method}");
+            assert_says(post(story, &admin, &path, &request).body(), "aardvark");
+
+            let narrowed = post(story, &tuner, &path, &request).into_body();
+            assert_says(&narrowed, "<hidden>");
+            assert_eq!(leak(method, &narrowed), None);
+        }
     });
 }
 

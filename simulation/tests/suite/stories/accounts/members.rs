@@ -71,7 +71,6 @@ fn store_with_both_spellings(story: &Story) {
 fn either_spelling_of_an_address_adds_and_removes_the_person() {
     play(|story, root, _| {
         let ada = root.invite("Ada@Example.com", "--role edit/teams");
-        let twin = root.invite(&format!("sso:{ADAS_ID}"), "--role edit/teams");
         let request = v1::GetTokenRequest {
             name: format!("tokens/{ADA}"),
         };
@@ -82,13 +81,11 @@ fn either_spelling_of_an_address_adds_and_removes_the_person() {
 
         let remove = |spelling: &str| {
             assert_eq!(teams_of(&ada), ["maps"]);
-            assert_eq!(teams_of(&twin), ["maps"]);
             let teams = root.call(v1::ListTeamsRequest {}).unwrap().teams;
             assert_eq!(teams[0].members.len(), 1);
 
             root.run(&format!("team set maps --remove {spelling}"));
             assert!(teams_of(&ada).is_empty(), "{spelling}");
-            assert!(teams_of(&twin).is_empty(), "{spelling}");
         };
         for removed in [ADA, ADAS_ID] {
             for added in [ADA, ADAS_ID] {
@@ -98,5 +95,38 @@ fn either_spelling_of_an_address_adds_and_removes_the_person() {
             store_with_both_spellings(story);
             remove(removed);
         }
+    });
+}
+
+#[test]
+fn a_tokens_name_admits_only_that_token_and_an_address_all_of_its_person() {
+    play(|_, root, _| {
+        let names = [ADAS_ID, "sso:ada:example.com", "Ada:Example.com"];
+        let people = names.map(|name| root.invite(name, "--role edit/teams"));
+        let members = || {
+            let all = names.into_iter().zip(&people);
+            let in_team = all.filter(|(_, person)| !teams_of(person).is_empty());
+            Vec::from_iter(in_team.map(|(name, _)| name))
+        };
+
+        for name in names {
+            root.run(&format!("team set maps --member {name}"));
+            assert_eq!(members(), [name]);
+
+            root.run(&format!("team set maps --member {ADA}"));
+            assert_eq!(members(), names);
+
+            root.run(&format!("team set maps --remove {ADA}"));
+            assert!(members().is_empty(), "{name}");
+        }
+    });
+}
+
+#[test]
+fn groups_that_look_like_one_address_stay_apart() {
+    play(|_, root, _| {
+        root.run("team set maps --member group:Eng@example.com --member group:eng@example.com");
+        let teams = root.call(v1::ListTeamsRequest {}).unwrap().teams;
+        assert_eq!(teams[0].members.len(), 2);
     });
 }
