@@ -305,6 +305,7 @@ impl State {
         while let Some(before) = self.before.pop() {
             match before {
                 Before::Flag(key, record) => {
+                    self.clocked.insert(key.clone());
                     if let Some(written) = self.flags.insert(key, Arc::clone(&record)) {
                         self.dependents.remove(links(&written));
                         self.segment_users.remove(links_of_flag(&written));

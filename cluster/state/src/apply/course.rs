@@ -13,7 +13,7 @@ use crate::State;
 use crate::effect::Effect;
 use crate::experiments::allocation::BUCKETS;
 use crate::flags::Change;
-use crate::guards::rollouts::{PER_USER_LEVEL, RELEASE_LEVEL, at_share};
+use crate::guards::rollouts::{PER_USER_LEVEL, RELEASE_LEVEL, at_share, next_stage};
 use crate::state::Key;
 
 /// After the guard has reduced a rollout's traffic, the service's metrics must be normal for this many periods before
@@ -386,6 +386,17 @@ impl State {
             );
             accepted.sort_unstable();
             accepted.dedup();
+        }
+    }
+
+    /// Restarts the time for which a rollout is watched at 100%, because a guardrail saw harm or had no data during a
+    /// part of it.
+    pub(super) fn restart_watch(&mut self, now_ms: i64, flag: &Key) {
+        if let Some(rollout) = self
+            .rollout_mut(flag)
+            .filter(|rollout| rollout.course.is_some() && next_stage(rollout).is_none())
+        {
+            rollout.stage_time = Some(timestamp(now_ms));
         }
     }
 

@@ -179,6 +179,9 @@ impl State {
         if status == Status::Applied {
             self.take_guard_step(ctx, &plan, number, step, effects);
         }
+        if guard.action() >= GuardAction::Hold && !self.is_below_current_level() {
+            self.stop_stage_at_onset(&flag, &guard.findings);
+        }
         let touched = Some(plan.experiment).filter(|number| *number != 0);
         Ok(self.decision_done(
             number,
@@ -427,11 +430,11 @@ impl State {
         let has_clocks = !self.is_below_current_level();
         match step.hold {
             PauseChange::Course => return self.take_course(ctx, number, step.definition, effects),
-            PauseChange::Ends if !has_clocks => self.restart_watch(ctx.now_ms, &flag),
+            PauseChange::Ends => self.restart_watch(ctx.now_ms, &flag),
             PauseChange::Begins if !has_clocks => {
                 self.store_paused_ramps(&flag, plan.control(), ctx.now_ms);
             }
-            PauseChange::Unchanged | PauseChange::Begins | PauseChange::Ends => {}
+            PauseChange::Unchanged | PauseChange::Begins => {}
         }
 
         let hold_ms = if step.action == GuardAction::Hold {

@@ -1,7 +1,8 @@
 //! Holds that no decision begins or ends: after an outage, a person's edit, or the removal of the guardrails.
 
+use featureops_proto::unix_ms;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Flag, Guard, GuardAction, GuardProgress, Rule};
+use featureops_proto::v1::{Flag, Guard, GuardAction, GuardProgress, GuardReading, Rule};
 
 use super::{Context, flag_changed};
 use crate::State;
@@ -60,6 +61,18 @@ impl State {
         let mut present = record.definition.iter();
 
         !has_own_shares && present.any(|present| sets_shares(earlier, present))
+    }
+
+    /// A guardrail acts some time after harm began or data stopped. The stage or step does not count that time either.
+    pub(super) fn stop_stage_at_onset(&mut self, flag: &Key, findings: &[GuardReading]) {
+        let now_ms = self.log_time_ms();
+        let blind_since_ms = now_ms - NOTICE_PERIODS * self.telemetry_period_ms();
+        let onset_ms = findings
+            .iter()
+            .filter_map(|finding| finding.onset_time.as_ref().map(unix_ms))
+            .min()
+            .unwrap_or(blind_since_ms);
+        self.run_stage_clock(flag, onset_ms.min(now_ms));
     }
 
     /// Ends a guardrail's pause.

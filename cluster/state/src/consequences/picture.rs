@@ -181,7 +181,8 @@ impl State {
         let rules = record.definition.iter().flat_map(|flag| &flag.rules);
         let of_ramps = rules.filter_map(|rule| match &rule.serve {
             Some(Serve::Ramp(ramp)) if shares::is_growing(rule, self.log_time_ms()) => {
-                ramp.end_time.as_ref().map(unix_ms)
+                let end_time = ramp.started(self.log_time_ms()).delayed_end();
+                end_time.as_ref().map(unix_ms)
             }
             _ => None,
         });

@@ -5,7 +5,6 @@ use featureops_proto::v1::Flag;
 
 use crate::State;
 use crate::apply::Context;
-use crate::guards::rollouts::next_stage;
 use crate::state::Key;
 
 impl State {
@@ -54,17 +53,6 @@ impl State {
                 }
                 self.note_share_reached(ctx.now_ms, &flag);
             }
-        }
-    }
-
-    /// Restarts the time for which a rollout is watched at 100%, because a guardrail saw harm or had no data during a
-    /// part of it.
-    pub(crate) fn restart_watch(&mut self, now_ms: i64, flag: &Key) {
-        if let Some(rollout) = self
-            .rollout_mut(flag)
-            .filter(|rollout| rollout.course.is_some() && next_stage(rollout).is_none())
-        {
-            rollout.stage_time = Some(timestamp(now_ms));
         }
     }
 }

@@ -66,7 +66,16 @@ pub(crate) fn has_clock(record: &FlagRecord, time_ms: i64) -> bool {
     record.experiment != 0
         || record.stage_clock.is_some()
         || rollouts::active(record).is_some()
-        || has_unfinished_ramp(record, time_ms)
+        || (has_unfinished_ramp(record, time_ms) && !is_shelved(record, time_ms))
+}
+
+/// Whether the flag's ramps stand under a hold that only a change of the flag ends. It may stay so for years.
+fn is_shelved(record: &FlagRecord, time_ms: i64) -> bool {
+    record.definition.as_ref().is_some_and(|flag| {
+        let is_switched_off = record.archived || record.trip.is_some() || flag.disabled;
+        let mut ramps = flag.rules.iter().filter_map(ramp_of);
+        is_switched_off && ramps.all(|ramp| ramp.is_over(time_ms) || ramp.is_stopped(time_ms))
+    })
 }
 
 /// How long holds that have ended took from the flag's stage or step, which began at `start_ms`.
@@ -336,7 +345,8 @@ impl State {
 
         if stop_ms.is_some_and(|stop_ms| stop_ms <= now_ms) {
             let first_ms = stood_since_ms.map_or(since_ms, |stood_ms| stood_ms.min(since_ms));
-            clock.stop_ms = first_ms.max(stage.start_ms);
+            // A stop in the past takes back no more time than the stage has had.
+            clock.stop_ms = first_ms.max(stage.start_ms + clock.delay_ms);
         } else {
             clock.delay_ms += stood_since_ms.map_or(0, |stood_ms| now_ms - stood_ms);
             clock.stop_ms = stop_ms

@@ -368,7 +368,7 @@ fn edits(versions: &[FlagVersionRecord], rollbacks: &[String]) -> Vec<Finished> 
                 stages: impact::ramp_stages(before, after),
                 start_ms: time_ms,
                 end_ms: ramps(after)
-                    .map(|ramp| millis(ramp.end_time))
+                    .map(|ramp| millis(ramp.delayed_end()))
                     .fold(time_ms, i64::max)
                     .saturating_add(WATCH_MS),
                 failed: false,

@@ -6,7 +6,7 @@ use featureops_evaluation::{Context, Snapshot, compile, evaluate};
 use featureops_proto::internal::flag::ramp_of;
 use featureops_state::{FEATURE_LEVEL, ROLLING_LEVEL};
 
-use super::pauses::start_rollout;
+use super::pauses::{change_rollout, start_rollout};
 use super::*;
 
 const MINUTE_MS: i64 = 60_000;
@@ -363,20 +363,103 @@ fn a_stop_and_a_start_are_no_edits_and_writing_the_same_ramp_keeps_its_clock() {
     assert_goes_on_from(&mut driver, 30);
 }
 
-#[test]
-fn a_stage_counts_no_held_time_unless_it_was_due_before() {
-    let due_minute = |driver: &Driver| {
-        let stage = driver.state.rollout_stage("production", "checkout");
-        (stage.unwrap().due_ms - START_MS) / MINUTE_MS
-    };
+/// A rollout at the start of the first of two stages, which last ten minutes each.
+fn rolling_out() -> Driver {
     let mut driver = running(FEATURE_LEVEL, boolean_flag("checkout"));
     driver.done(start_rollout("checkout", 4_000));
     claim(&mut driver, 1);
+    driver
+}
 
+fn due_minute(driver: &Driver) -> i64 {
+    let stage = driver.state.rollout_stage("production", "checkout");
+    (stage.unwrap().due_ms - START_MS) / MINUTE_MS
+}
+
+fn pause_for_harm(driver: &mut Driver, onset_minute: i64) {
+    let (stamp, mut decision) = proposal(driver, GuardAction::Hold, 0);
+    decision.policy = "guard/2".into();
+    decision.guard.as_mut().unwrap().findings = vec![v1::GuardReading {
+        onset_time: Some(timestamp(START_MS + onset_minute * MINUTE_MS)),
+        ..Default::default()
+    }];
+    done(driver.submit(stamp, decision));
+}
+
+fn advance(driver: &mut Driver) -> Reply {
+    let (stamp, mut decision) = proposal(driver, GuardAction::Unspecified, 10_000);
+    decision.policy = "guard/2".into();
+    decision.guard.as_mut().unwrap().advance = true;
+    driver.submit(stamp, decision)
+}
+
+#[test]
+fn a_stage_counts_no_time_since_harm_began_or_data_stopped() {
+    // Without an onset, the guardrail has lacked data for seven minutes.
+    for (onset_minute, minutes_left) in [(Some(8), 2), (Some(-60), 10), (None, 5)] {
+        let mut driver = rolling_out();
+        pass(&mut driver, 12);
+        match onset_minute {
+            Some(minute) => pause_for_harm(&mut driver, minute),
+            None => pause(&mut driver),
+        }
+        pass(&mut driver, 20);
+        release(&mut driver);
+
+        pass(&mut driver, minutes_left - 1);
+        assert_eq!(refusal(advance(&mut driver)).code, "STALE_DECISION");
+        pass(&mut driver, 1);
+        done(advance(&mut driver));
+        assert_eq!(users(&driver).len(), USERS);
+    }
+}
+
+#[test]
+fn two_pauses_for_the_same_harm_cost_a_stage_no_more_than_its_length() {
+    let mut driver = rolling_out();
+    for _ in 0..2 {
+        pass(&mut driver, 6);
+        pause_for_harm(&mut driver, 1);
+        pass(&mut driver, 20);
+        release(&mut driver);
+    }
+    assert_eq!(due_minute(&driver), 62);
+}
+
+#[test]
+fn a_stage_that_had_its_time_before_the_harm_takes_one_step_after_the_release() {
+    let mut driver = rolling_out();
+    pass(&mut driver, 15);
+    pause_for_harm(&mut driver, 13);
+    pass(&mut driver, 100);
+    assert_eq!(refusal(advance(&mut driver)).code, "STALE_DECISION");
+
+    let before = users(&driver);
+    release(&mut driver);
+    pass(&mut driver, 1);
+    assert_eq!(users(&driver), before);
+    done(advance(&mut driver));
+    assert_eq!(refusal(advance(&mut driver)).code, "STALE_DECISION");
+}
+
+#[test]
+fn the_watch_starts_again_after_a_pause() {
+    let mut driver = rolling_out();
+    driver.done(change_rollout(v1::change_rollout_request::Action::Advance));
+    pass(&mut driver, 9);
+    pause_for_harm(&mut driver, 8);
+    pass(&mut driver, 20);
+    release(&mut driver);
+    assert_eq!(due_minute(&driver), 39);
+}
+
+#[test]
+fn a_stage_counts_no_held_time_unless_it_was_due_before() {
+    let mut driver = rolling_out();
     freeze(&mut driver, &[[4, 30], [20, 50], [60, 70]]);
-    pass(&mut driver, 10);
+    pass(&mut driver, 12);
     pause(&mut driver);
-    pass(&mut driver, 5);
+    pass(&mut driver, 3);
     release(&mut driver);
     driver.restart();
     pass(&mut driver, 35);
