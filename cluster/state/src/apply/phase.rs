@@ -50,7 +50,7 @@ impl Opening {
             Self::Resume => "trip",
             Self::LayerShare => "layer_share",
             Self::Weights(_) => "weights",
-            Self::Audience => "audience",
+            Self::Audience | Self::SwitchedOn => "audience",
         }
     }
 }
