@@ -42,7 +42,6 @@ async fn open(
         digest,
         sets_digest: Some(sets_digest),
         takes_differences: true,
-        follows_ramp_clocks: true,
     });
     let mut stream = within(SILENCE, client.watch_rules(request))
         .await?

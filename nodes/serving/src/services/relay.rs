@@ -340,8 +340,8 @@ impl RelayService for Relays {
         let environment = self.environment(&request.get_ref().parent, request.extensions())?;
         let host = Arc::clone(&self.0);
         let asked = request.into_inner();
-        // Such a relay would give a held ramp's variant to more and more users.
-        if !asked.follows_ramp_clocks {
+        // Such a relay would serve the safe variant of a flag that is off, even if that variant is `on`.
+        if !asked.takes_differences {
             return Err(refusal::failed_precondition(
                 "RELAY_TOO_OLD",
                 "this relay is too old for the cluster; upgrade the relay",

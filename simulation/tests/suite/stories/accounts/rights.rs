@@ -87,7 +87,7 @@ fn no_answer_and_no_relay_gets_a_hash_and_the_state_has_no_secret() {
 
         let mut request = tonic::Request::new(v1::WatchRulesRequest {
             parent: "environments/production".into(),
-            follows_ramp_clocks: true,
+            takes_differences: true,
             ..Default::default()
         });
         let bearer = format!("Bearer {}", root.secret().unwrap());
@@ -121,13 +121,10 @@ fn no_answer_and_no_relay_gets_a_hash_and_the_state_has_no_secret() {
 }
 
 #[test]
-fn a_relay_that_ignores_ramps_clocks_is_told_to_upgrade() {
+fn a_relay_that_takes_no_differences_is_told_to_upgrade() {
     Story::play_on(config(), 1, |story| {
         let operator = story.operator();
-        let request = v1::WatchRulesRequest {
-            takes_differences: true,
-            ..Default::default()
-        };
+        let request = v1::WatchRulesRequest::default();
         let refusal = story.block_on(async {
             let mut relay = RelayServiceClient::new(operator.connection().channel());
             relay.watch_rules(request).await.unwrap_err()
