@@ -24,7 +24,7 @@
 
 use std::sync::Arc;
 
-use featureops_proto::internal::decision::only_lowers;
+use featureops_proto::internal::decision::{only_lowers, takes_from_new_variants};
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::v1::decision::{Action as Kind, Status};
 use featureops_proto::v1::{self, AutonomyLevel};
@@ -733,17 +733,13 @@ fn passes_holds(view: &FrozenView, decision: &v1::Decision) -> bool {
 /// The level "protect" applies such a decision without a person.
 fn reduces_exposure(decision: &v1::Decision) -> bool {
     let arms = decision.inputs.iter().flat_map(|inputs| &inputs.arms);
-    let changes = arms
-        .zip(decision.weights_before.iter().zip(&decision.weights_after))
-        .skip(1);
-    let mut less = false;
-    for (_, (before, after)) in changes.filter(|(arm, _)| !arm.established) {
-        if after > before {
-            return false;
-        }
-        less |= after < before;
-    }
-    less && decision
+    let established: Vec<bool> = arms.map(|arm| arm.established).collect();
+
+    takes_from_new_variants(
+        &established,
+        &decision.weights_before,
+        &decision.weights_after,
+    ) && decision
         .policy_state
         .as_ref()
         .is_none_or(|state| state.model.is_none())

@@ -37,3 +37,18 @@ pub fn only_lowers(inputs: &DecisionInputs, decision: &Decision, safe_variant: &
             .zip(changes)
             .all(|(arm, (before, after))| after <= before || arm.variant == safe_variant)
 }
+
+/// Whether new weights only take traffic from new variants: none gains, and at least one loses. The level "protect" applies such a
+/// split without a person. `established` has a value for each arm, of which the first is control.
+#[must_use]
+pub fn takes_from_new_variants(established: &[bool], before: &[u32], after: &[u32]) -> bool {
+    let arms = established.iter().zip(before.iter().zip(after)).skip(1);
+    let mut has_loser = false;
+    for (_, (before, after)) in arms.filter(|(is_established, _)| !**is_established) {
+        if after > before {
+            return false;
+        }
+        has_loser |= after < before;
+    }
+    has_loser
+}

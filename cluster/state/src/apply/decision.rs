@@ -10,6 +10,7 @@
 //! ```
 
 use featureops_proto::internal::audit::detail;
+use featureops_proto::internal::decision::takes_from_new_variants;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{Done, ExperimentRecord, OwnerRecord, Refusal, SubmitDecision, reply};
 use featureops_proto::v1::Experiment;
@@ -706,26 +707,10 @@ fn disposition(class: ActionClass, level: AutonomyLevel, reduces: bool) -> Optio
     }
 }
 
-/// Whether a split only takes traffic from new variants: none gains, and at least one loses.
-fn reduces_exposure(
-    definition: &featureops_proto::v1::Experiment,
-    before: &[Run],
-    after: &[Run],
-) -> bool {
-    let arms = definition.arms.len();
-    let before = weights_of(before, arms);
-    let after = weights_of(after, arms);
-    let mut less = false;
-    for ((arm, b), a) in definition.arms.iter().zip(&before).zip(&after).skip(1) {
-        if arm.established {
-            continue;
-        }
-        if a > b {
-            return false;
-        }
-        less |= a < b;
-    }
-    less
+fn reduces_exposure(definition: &Experiment, before: &[Run], after: &[Run]) -> bool {
+    let established: Vec<bool> = definition.arms.iter().map(|arm| arm.established).collect();
+    let [before, after] = [before, after].map(|runs| weights_of(runs, established.len()));
+    takes_from_new_variants(&established, &before, &after)
 }
 
 fn bounds_held(

@@ -10,7 +10,6 @@ use featureops_proto::v1::experiment::State as Phase;
 use super::{Context, Outcome, flag_changed, wrong_state};
 use crate::State;
 use crate::effect::Effect;
-use crate::experiments::allocation::weights_of;
 use crate::experiments::duration::{is_under_way, planned_close_ms};
 use crate::experiments::enrollment_close_ms;
 use crate::experiments::optimizer::has_phases;
@@ -89,8 +88,7 @@ impl State {
         effects.push(flag_changed(flag));
     }
 
-    /// Whether a hold keeps an experiment open, because new users who now get the safe variant
-    /// would get another as the flag's default.
+    /// Whether a hold keeps an experiment open, because the flag's default would raise the exposure of new users.
     fn stays_open(&self, record: &ExperimentRecord) -> bool {
         if enrollment_close_ms(record).is_some() {
             return false;
@@ -100,22 +98,11 @@ impl State {
         };
         let id = key(&record.environment, &design.flag);
         let is_held = if self.is_below_current_level() {
-            self.is_close_held(&id)
+            self.is_close_held(&id, design, &record.runs)
         } else {
             self.is_blocked(&id, Mover::Step)
         };
-        if !is_held {
-            return false;
-        }
-
-        let flag = self.flag(&id.0, &id.1).unwrap_or_default();
-        let weights = weights_of(&record.runs, design.arms.len());
-        let serves_safe = design
-            .arms
-            .iter()
-            .zip(weights)
-            .any(|(arm, weight)| weight > 0 && arm.variant == flag.safe_variant());
-        serves_safe && self.leaves_unsafe_default(&record.environment, &record.experiment)
+        is_held && self.leaves_unsafe_default(&record.environment, &record.experiment)
     }
 
     /// Closes the experiments whose duration has passed, and takes the last looks that are due.

@@ -12,6 +12,8 @@
 //!
 //! They also keep an agent from raising the exposure of a flag while a hold stops agents there.
 
+use std::cell::LazyCell;
+
 use featureops_proto::internal::flag::serving as shown;
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::principal::Kind;
@@ -29,35 +31,44 @@ impl State {
         ctx.principal.kind() == Kind::Agent && self.feature_level() >= levels::APPROVAL_BY_EFFECT
     }
 
-    /// Refuses an agent's write if a hold of one of the `raised` flags stops agents.
+    /// Refuses an agent's write if it raises the exposure of a flag that is held against agents: one of the `changed` flags, or a
+    /// dependent. It asks `is_raised` only about held flags, because comparing definitions is slow.
     /// A freeze does not refuse it here, because the write can be approved: see [`Self::waits_in_freeze`].
     fn check_agent_raises(
         &self,
         ctx: &Context,
         environment: &str,
-        raised: impl FnOnce() -> Vec<String>,
+        changed: impl IntoIterator<Item = String>,
+        is_raised: impl Fn(&String) -> bool,
         what: &str,
     ) -> Result<(), Refusal> {
         if ctx.principal.kind() != Kind::Agent {
             return Ok(());
         }
         let of_environment = self.environment_holds(environment);
+        let with_dependents = |flag: String| {
+            let dependents = self.resting_on(environment, &flag);
+            std::iter::once(flag).chain(dependents)
+        };
 
-        for flag in raised() {
+        for flag in changed.into_iter().flat_map(with_dependents) {
             let mut holds = self.holds_against(environment, &flag, Mover::Agent);
             holds.retain(|active| !of_environment.contains(active));
-            let reason = match holds
+            let named = holds
                 .iter()
-                .min_by_key(|active| !active.hold.is_by_guardrail())
-            {
-                None => continue,
-                Some(active) if active.hold.is_by_guardrail() => {
-                    format!("a guardrail has paused traffic increases of flag {flag}")
-                }
-                Some(active) => {
-                    let cause = active.hold.cause();
-                    format!("traffic increases of flag {flag} wait, because {cause}")
-                }
+                .min_by_key(|active| !active.hold.is_by_guardrail());
+            let hold = match named {
+                Some(active) if is_raised(&flag) => active.hold,
+                _ => continue,
+            };
+
+            let reason = if hold.is_by_guardrail() {
+                format!("a guardrail has paused traffic increases of flag {flag}")
+            } else {
+                format!(
+                    "traffic increases of flag {flag} wait, because {}",
+                    hold.cause()
+                )
             };
             return ctx.require_human(&format!("{reason}, so {what}"));
         }
@@ -75,13 +86,7 @@ impl State {
         if self.is_below_current_level() {
             return self.check_none_paused(ctx, environment, flags, what);
         }
-        let with_dependents = |flag: String| {
-            let dependents = self.resting_on(environment, &flag);
-            std::iter::once(flag).chain(dependents)
-        };
-
-        let raised = || flags.into_iter().flat_map(with_dependents).collect();
-        self.check_agent_raises(ctx, environment, raised, what)
+        self.check_agent_raises(ctx, environment, flags, |_| true, what)
     }
 
     /// Allows no agent to redefine a metric of a campaign. While a round runs, nobody can.
@@ -128,11 +133,12 @@ impl State {
         if self.is_below_current_level() {
             self.check_widens_no_paused(ctx, key, definition)?;
         } else {
-            let raised = || self.flags_raised_by_settled(key, definition);
+            let raised = LazyCell::new(|| self.flags_raised_by_settled(key, definition));
             self.check_agent_raises(
                 ctx,
                 &key.0,
-                raised,
+                [key.1.clone()],
+                |flag| raised.contains(flag),
                 "a change that may give it to more users",
             )?;
         }
@@ -195,11 +201,12 @@ impl State {
         if self.is_below_current_level() {
             self.check_segment_not_paused(ctx, segment)?;
         } else {
-            let raised = || self.flags_raised_by_segment(segment, edit);
+            let raised = LazyCell::new(|| self.flags_raised_by_segment(segment, edit));
             self.check_agent_raises(
                 ctx,
                 &segment.0,
-                raised,
+                asking.iter().cloned(),
+                |flag| raised.contains(flag),
                 "changing a segment that it depends on",
             )?;
         }

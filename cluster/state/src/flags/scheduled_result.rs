@@ -4,11 +4,14 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::internal::flag::{FIELDS, clear_maps, copy, differing};
-use featureops_proto::internal::targeting::edits;
+use featureops_proto::internal::flag::{
+    FIELDS, clear_maps, copy, differing, off_variant, on_variant,
+};
+use featureops_proto::internal::targeting::{edits, is_active};
 use featureops_proto::v1::edit_flag_request::Edit;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, ScheduleIntent, ScheduledChange};
-use featureops_rules::covers;
+use featureops_rules::{covers, safe_variant};
 
 use super::stages::writes;
 
@@ -45,9 +48,14 @@ pub(crate) fn merged_results(present: &Flag, change: &ScheduledChange) -> Vec<Fl
     if !writes(change, "rules") || !has_other_rules {
         return vec![after];
     }
+    with_merged_rules(&after, &present.rules, &base.rules, &written.rules)
+}
+
+/// The flag with the merged rules, once for each [`Place`].
+fn with_merged_rules(flag: &Flag, present: &[Rule], base: &[Rule], written: &[Rule]) -> Vec<Flag> {
     let with_rules = |place: Place| Flag {
-        rules: merged_rules(&present.rules, &base.rules, &written.rules, place),
-        ..after.clone()
+        rules: merged_rules(present, base, written, place),
+        ..flag.clone()
     };
     vec![with_rules(Place::Earliest), with_rules(Place::Latest)]
 }
@@ -186,4 +194,123 @@ pub(crate) fn is_still_accurate(
         && (reviewed.default_variant == present.default_variant || replaces_default)
         && (reviewed.disabled == present.disabled || writes(change, "disabled"))
         && reviewed.targeting == present.targeting
+}
+
+/// The flag with each of a start's edits ahead of all its rules. Whoever gains a variant by the start gains it there too.
+/// `None` if the stored change does not tell what an edit serves.
+pub(crate) fn with_edits_first(
+    present: &Flag,
+    change: &ScheduledChange,
+    start: &ScheduleIntent,
+) -> Option<Flag> {
+    let mut after = present.clone();
+    for edit in edits(start) {
+        match edit {
+            Edit::TurnOff(audience) => turn_off(&mut after, &audience.conditions),
+            // With more variants, the flag's present state decides what the rest of the audience gets.
+            Edit::TurnOn(share) if present.variants.len() <= 2 => {
+                let mut written = change.flag.iter().flat_map(|flag| &flag.rules);
+                let rule =
+                    written.find(|rule| is_same_audience(&rule.conditions, &share.conditions))?;
+                put_first(&mut after.rules, rule.clone());
+                after.disabled = false;
+            }
+            _ => return None,
+        }
+    }
+    Some(after)
+}
+
+fn turn_off(flag: &mut Flag, audience: &[Condition]) {
+    let Some(off) = off_variant(flag).cloned() else {
+        return;
+    };
+    if audience.is_empty() {
+        flag.disabled = true;
+        flag.disabled_serves_safe = true;
+        flag.disabled_serves_off = true;
+        return;
+    }
+
+    let exclusion = Rule {
+        conditions: audience.to_vec(),
+        serve: Some(Serve::Variant(off)),
+        ..Rule::default()
+    };
+    put_first(&mut flag.rules, exclusion);
+}
+
+/// The rule replaces that of its audience, whose id and buckets it keeps.
+fn put_first(rules: &mut Vec<Rule>, mut rule: Rule) {
+    if let Some(position) = position_in(rules, &rule) {
+        rule.id = rules.remove(position).id;
+    }
+    rules.insert(0, rule);
+}
+
+/// The definitions that an end with an intent can leave, before [`drop_capped_variants`]. Empty until its start has run.
+pub(crate) fn ended_results(
+    present: &Flag,
+    change: &ScheduledChange,
+    end: &ScheduleIntent,
+) -> Vec<Flag> {
+    let earlier = match &end.before {
+        Some(earlier) if is_active(end) => earlier,
+        _ => return Vec::new(),
+    };
+    let mut after = present.clone();
+    if earlier.disabled {
+        after.disabled = true;
+        return vec![after];
+    }
+
+    for field in ["default_variant", "targeting"] {
+        if writes(change, field) {
+            copy(&mut after, earlier, field);
+        }
+    }
+    match &change.base {
+        Some(started) if writes(change, "rules") => {
+            with_merged_rules(&after, &present.rules, &started.rules, &earlier.rules)
+        }
+        _ => vec![after],
+    }
+}
+
+/// Replaces the variant that a start gave to one audience with the safe one. Its end adds rules until that variant's share rises
+/// nowhere, whatever others have changed. So only the remaining variants can gain users.
+pub(crate) fn drop_capped_variants(ended: &mut Flag, present: &Flag, end: &ScheduleIntent) {
+    // The end of an edit of JsonLogic caps nothing.
+    if !(present.targeting.is_empty() && ended.targeting.is_empty()) {
+        return;
+    }
+    let Some(safe) = safe_variant(present) else {
+        return;
+    };
+    let capped: Vec<&String> = edits(end)
+        .filter_map(|edit| match edit {
+            Edit::TurnOn(share) if share.only || !share.split.is_empty() => None,
+            Edit::TurnOn(share) if share.variant.is_empty() => on_variant(present),
+            Edit::TurnOn(share) => Some(&share.variant),
+            _ => None,
+        })
+        .collect();
+
+    let mut served: Vec<&mut String> = ended.default_variant.iter_mut().collect();
+    for rule in &mut ended.rules {
+        match &mut rule.serve {
+            Some(Serve::Variant(variant)) => served.push(variant),
+            Some(Serve::Split(split)) => {
+                served.extend(split.variants.iter_mut().map(|entry| &mut entry.variant));
+            }
+            Some(Serve::Ramp(ramp)) => served.extend([&mut ramp.variant, &mut ramp.otherwise]),
+            None => {}
+        }
+    }
+
+    for variant in served {
+        if capped.contains(&&*variant) {
+            variant.clone_from(safe);
+        }
+    }
 }

@@ -6,7 +6,7 @@ use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::rollout::State as RolloutPhase;
 use featureops_proto::v1::{
-    AutonomyLevel, Campaign, Decision, GuardAction, GuardProgress, Rollout,
+    AutonomyLevel, Campaign, Decision, Experiment, GuardAction, GuardProgress, Rollout, Run,
 };
 use featureops_proto::{ErrorCode, timestamp};
 
@@ -15,6 +15,7 @@ use crate::State;
 use crate::access::oversight::ActionClass;
 use crate::apply::{Context, refuse};
 use crate::effect::Effect;
+use crate::experiments::allocation::weights_of;
 use crate::experiments::campaigns::open_round;
 use crate::guards::rollouts;
 use crate::state::{Key, key};
@@ -207,10 +208,21 @@ impl State {
         is_off || self.lacks_prerequisite(flag, None) || self.awaits_protection(flag)
     }
 
-    /// Whether a freeze or a guardrail's pause keeps an experiment's enrollment open.
-    pub(crate) fn is_close_held(&self, flag: &Key) -> bool {
-        self.feature_level() >= levels::APPROVAL_BY_EFFECT
-            && (self.frozen_until(&flag.0).is_some() || self.guard_hold_ms(flag) != 0)
+    /// Whether a freeze or a guardrail's pause keeps open an experiment that gives some new users the safe variant.
+    pub(crate) fn is_close_held(&self, flag: &Key, design: &Experiment, runs: &[Run]) -> bool {
+        let is_held = self.feature_level() >= levels::APPROVAL_BY_EFFECT
+            && (self.frozen_until(&flag.0).is_some() || self.guard_hold_ms(flag) != 0);
+        if !is_held {
+            return false;
+        }
+
+        let served = self.flag(&flag.0, &flag.1).unwrap_or_default();
+        let weights = weights_of(runs, design.arms.len());
+        design
+            .arms
+            .iter()
+            .zip(weights)
+            .any(|(arm, weight)| weight > 0 && arm.variant == served.safe_variant())
     }
 
     /// Whether the flag's rollout may neither advance nor return to a higher share.

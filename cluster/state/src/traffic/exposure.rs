@@ -5,15 +5,18 @@
 
 use std::collections::BTreeSet;
 
-use featureops_proto::internal::flag::{keep_clocks, off_variant};
+use featureops_proto::internal::flag::keep_clocks;
 use featureops_proto::internal::targeting::is_launch;
 use featureops_proto::log::{ExperimentRecord, FlagRecord, ScheduleRecord};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Allocation, Flag, SegmentClause};
-use featureops_rules::{Members, Side, Surroundings, exposure, safe_variant};
+use featureops_rules::{Members, Side, Surroundings, exposure};
 
 use crate::State;
-use crate::flags::scheduled_result::{as_scheduled, is_still_accurate, merged_results};
+use crate::flags::scheduled_result::{
+    as_scheduled, drop_capped_variants, ended_results, is_still_accurate, merged_results,
+    with_edits_first,
+};
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::flags::stages::change_of;
 use crate::flags::sticky;
@@ -90,24 +93,31 @@ impl State {
             return false;
         };
         let from_ms = time_ms(record).max(self.log_time_ms());
-        let raised_by = |result: &Flag| self.flags_raised_from(&flag, result, from_ms);
+        let raises = |result: &Flag| !self.flags_raised_from(&flag, result, from_ms).is_empty();
 
         match intent_of(record) {
-            None => merged_results(present, change)
-                .iter()
-                .any(|result| !raised_by(result).is_empty()),
-            // The end of an edit that took nothing from anybody is built so that it raises no share.
-            Some(end) if end.is_end => end.gives_back,
-            Some(start) if is_launch(start) => {
-                !is_still_accurate(present, change, start)
-                    || !raised_by(&as_scheduled(present, change)).is_empty()
+            None => merged_results(present, change).iter().any(raises),
+            Some(end) if end.is_end => {
+                let raises_after_caps = |result: &Flag| {
+                    self.settled_definition(&flag, result)
+                        .is_none_or(|mut ended| {
+                            drop_capped_variants(&mut ended, present, end);
+                            !self
+                                .flags_raised_by_definition(&flag, ended, from_ms)
+                                .is_empty()
+                        })
+                };
+                end.gives_back
+                    || ended_results(present, change, end)
+                        .iter()
+                        .any(raises_after_caps)
             }
-            // It only turns users off, whatever else its stored change would overwrite today.
-            Some(_) => {
-                let off_is_safe = off_variant(present) == safe_variant(present);
-                let raised = raised_by(&as_scheduled(present, change));
-                raised.iter().any(|id| *id != flag.1 || !off_is_safe)
+            Some(start) if is_launch(start) && is_still_accurate(present, change, start) => {
+                raises(&as_scheduled(present, change))
             }
+            Some(start) => with_edits_first(present, change, start)
+                .as_ref()
+                .is_none_or(raises),
         }
     }
 
@@ -144,17 +154,22 @@ impl State {
         .may_rise()
     }
 
-    /// Gives the splits of a written definition their buckets, as setting the flag does, and then compares.
-    fn flags_raised_from(&self, flag: &Key, written: &Flag, from_ms: i64) -> Vec<String> {
+    /// Gives the splits of a written definition their buckets, as setting the flag does. `None` if a split is invalid.
+    fn settled_definition(&self, flag: &Key, written: &Flag) -> Option<Flag> {
         let stored = self.flags.get(flag);
         let present = stored.and_then(|stored| stored.definition.as_ref());
 
         let mut definition = written.clone();
         self.recall_hashing(flag, &mut definition);
-        if sticky::settle(&mut definition, present).is_err() {
-            return vec![flag.1.clone()];
+        sticky::settle(&mut definition, present).ok()?;
+        Some(definition)
+    }
+
+    fn flags_raised_from(&self, flag: &Key, written: &Flag, from_ms: i64) -> Vec<String> {
+        match self.settled_definition(flag, written) {
+            Some(definition) => self.flags_raised_by_definition(flag, definition, from_ms),
+            None => vec![flag.1.clone()],
         }
-        self.flags_raised_by_definition(flag, definition, from_ms)
     }
 
     fn flags_raised_by_definition(

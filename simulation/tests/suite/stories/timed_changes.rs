@@ -137,6 +137,67 @@ fn a_freeze_holds_an_end_that_hands_users_to_a_rule_behind_it() {
 }
 
 #[test]
+fn a_freeze_holds_an_end_that_returns_users_to_another_variant() {
+    const JAPAN: &str = r#"--for 'country = "JP"'"#;
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let in_japan = |key: &str| users_in_country_with(&operator, "JP", key, USERS);
+        for key in ["swapped", "launched"] {
+            operator.run(&format!(
+                "flag create {key} --variant plain --variant on --variant winter"
+            ));
+        }
+        operator.run(&format!("flag on swapped {JAPAN} --variant on"));
+        operator.run(&format!(
+            "flag on swapped {JAPAN} --variant winter --until +1d"
+        ));
+        operator.run(&format!(
+            "flag on launched {JAPAN} --variant on --until +1d"
+        ));
+        assert_eq!(in_japan("launched"), USERS);
+
+        operator.run("freeze add --for 2d --reason holidays");
+        story.skip(DAY + MINUTE);
+        assert_eq!(in_japan("swapped"), 0);
+        assert_eq!(in_japan("launched"), 0);
+
+        story.skip(DAY);
+        story.wait(MINUTE);
+        assert_eq!(in_japan("swapped"), USERS);
+    });
+}
+
+#[test]
+fn a_scheduled_decrease_runs_in_a_freeze_although_its_flag_has_changed_since() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        let served =
+            |country: &str, key: &str| users_in_country_with(&operator, country, key, USERS);
+        for key in ["banner", "checkout", "wallet"] {
+            operator.run(&format!("flag create {key}"));
+        }
+        operator.run(r#"flag on banner --for 'country = "JP"'"#);
+        operator.run(r#"flag on banner --for 'country = "JP"' --share 50% --at +1h"#);
+        operator.run(r#"flag on banner --for 'country = "FR"'"#);
+
+        // The rules that the exclusion has stored would give Japan its whole share again.
+        operator.run(r#"flag on checkout --for 'country = "JP"'"#);
+        operator.run(r#"flag on checkout --for 'country = "KR"'"#);
+        operator.run(r#"flag off checkout --for 'country = "KR"' --at +1h"#);
+        operator.run(r#"flag on checkout --for 'country = "JP"' --share 50%"#);
+        operator.run("flag set wallet --update --prerequisite checkout=on --rule 'always -> on'");
+        assert_eq!(served("KR", "wallet"), USERS);
+
+        operator.run("freeze add --for 1d --reason holidays");
+        story.skip(HOUR + MINUTE);
+        story.wait(MINUTE);
+        assert!((1..USERS).contains(&served("JP", "banner")));
+        assert_eq!(served("FR", "banner"), USERS);
+        assert_eq!(served("KR", "wallet"), 0);
+    });
+}
+
+#[test]
 fn the_end_of_an_edit_never_raises_a_share_that_a_colleague_has_lowered() {
     Story::play(1, |story| {
         let operator = story.operator();
