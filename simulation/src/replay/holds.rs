@@ -88,12 +88,17 @@ pub fn before(state: &State, entry: &Entry) -> Vec<HeldFlag> {
     let mut held = Vec::new();
     for environment in state.environments_after("", usize::MAX) {
         for record in state.environment_flags(&environment) {
-            // A schedule or an agent may end these three.
+            // A schedule or an agent may end these four.
             let holds: Vec<Hold> = state
                 .holds(&environment, &record.flag)
                 .iter()
                 .map(|active| active.hold)
-                .filter(|hold| !matches!(hold, Hold::Archived | Hold::Off | Hold::Prerequisite))
+                .filter(|hold| {
+                    !matches!(
+                        hold,
+                        Hold::Archived | Hold::Off | Hold::Prerequisite | Hold::Dependent
+                    )
+                })
                 .collect();
             if holds.is_empty() {
                 continue;

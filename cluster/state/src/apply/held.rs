@@ -57,17 +57,17 @@ impl State {
             let named = holds
                 .iter()
                 .min_by_key(|active| !active.hold.is_by_guardrail());
-            let hold = match named {
-                Some(active) if is_raised(&flag) => active.hold,
+            let active = match named {
+                Some(active) if is_raised(&flag) => active,
                 _ => continue,
             };
 
-            let reason = if hold.is_by_guardrail() {
+            let reason = if active.hold.is_by_guardrail() {
                 format!("a guardrail has paused traffic increases of flag {flag}")
             } else {
                 format!(
                     "traffic increases of flag {flag} wait, because {}",
-                    hold.cause()
+                    active.cause(&flag)
                 )
             };
             return ctx.require_human(&format!("{reason}, so {what}"));

@@ -38,7 +38,7 @@ use crate::flags::schedules::{
 use crate::flags::{self, check_etag, environments, parse};
 use crate::replay::levels;
 use crate::state::{Before, Key, key};
-use crate::traffic::check_unheld;
+use crate::traffic::refuse_held;
 
 const HIDDEN_BY_RULE: &str =
     "it set the default, but a rule for everyone hides that; change or remove the rule";
@@ -328,8 +328,11 @@ impl State {
         }
 
         let (_, record) = self.pending_schedule(&c.name)?;
-        if !self.is_below_current_level() && ctx.now_ms >= time_ms(&record) {
-            check_unheld(&self.schedule_holds(&record), "name", &c.name)?;
+        if !self.is_below_current_level()
+            && ctx.now_ms >= time_ms(&record)
+            && let Some(active) = self.schedule_holds(&record).first()
+        {
+            return refuse_held(active, &self.held_flag(&record, active), "name", &c.name);
         }
         if self.rest_of_change(&record).is_empty() {
             return self.execute_schedule(ctx, c, effects);

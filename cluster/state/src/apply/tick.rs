@@ -187,7 +187,7 @@ impl State {
             self.kafka_backlog_since_ms(&record.environment).is_some()
                 || self.lacks_relayed_events(record)
         };
-        // A command that ends any other hold wakes the actor itself.
+        // After any other hold, the command that ends it or the next event wakes the actor.
         let waits_for_time = |flag: Key| {
             self.frozen_until(&flag.0).is_some()
                 || self.flags.get(&flag).is_some_and(|held| {

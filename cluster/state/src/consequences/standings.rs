@@ -106,7 +106,10 @@ fn first_reason(new: &Standing) -> Option<&Reason> {
         Subject::Schedule | Subject::Ramp => reason.hold().is_some(),
         // A person's start sets aside what the flag's guardrails have seen.
         Subject::Rollout | Subject::Experiment | Subject::Campaign => {
-            matches!(reason.hold(), Some(Hold::Freeze | Hold::Restore))
+            matches!(
+                reason.hold(),
+                Some(Hold::Freeze | Hold::Restore | Hold::Dependent)
+            )
         }
         Subject::KillSwitch | Subject::Reduction | Subject::Freeze | Subject::Request => false,
     };

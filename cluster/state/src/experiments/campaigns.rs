@@ -335,7 +335,7 @@ impl State {
         if let Some((lead, until_ms)) = self.timed_campaign_hold(environment, campaign) {
             Some(format!("{lead} {}", timestamp(until_ms)))
         } else if let Some(active) = holds.first() {
-            Some(active.hold.cause().to_owned())
+            Some(active.cause(&campaign.flag))
         } else if experiment.is_some_and(|record| self.lacks_kafka_events(record)) {
             Some("its round waits for events from Kafka".to_owned())
         } else if experiment.is_some_and(|record| self.lacks_relayed_events(record)) {

@@ -22,6 +22,8 @@ pub(super) const fn entry(active: &ActiveHold) -> (&'static str, Progress) {
         Hold::Restore => ("restored", Waits),
         Hold::Freeze => ("frozen", Delayed),
         Hold::Prerequisite => ("prerequisite", Delayed),
+        Hold::Dependent if active.needs_person() => ("dependent_held", Waits),
+        Hold::Dependent => ("dependent_held", Delayed),
         Hold::Archived | Hold::Off => ("no_users", CannotFinish),
     }
 }
@@ -31,9 +33,12 @@ pub(super) const fn overdue_entry(active: &ActiveHold) -> (&'static str, Progres
     let code = match active.hold {
         Hold::StepBack | Hold::Pause | Hold::Blindness => "held_by_guardrail",
         Hold::Restore | Hold::Freeze | Hold::Archived | Hold::Off | Hold::Prerequisite => "overdue",
-        Hold::KillSwitch | Hold::Rollback | Hold::Reduction | Hold::LeftPause | Hold::Proposal => {
-            entry(active).0
-        }
+        Hold::KillSwitch
+        | Hold::Rollback
+        | Hold::Reduction
+        | Hold::LeftPause
+        | Hold::Proposal
+        | Hold::Dependent => entry(active).0,
     };
     (code, Progress::Waits)
 }

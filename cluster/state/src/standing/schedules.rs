@@ -196,7 +196,7 @@ impl State {
     }
 
     /// The flag that has the hold: the schedule's own, or that of another part of its change.
-    fn held_flag(&self, record: &ScheduleRecord, active: &ActiveHold) -> String {
+    pub(crate) fn held_flag(&self, record: &ScheduleRecord, active: &ActiveHold) -> String {
         let (environment, flag) = flag_of(record);
         if matches!(active.hold, Hold::Freeze | Hold::Restore) {
             return flag;

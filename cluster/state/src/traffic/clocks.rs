@@ -299,6 +299,7 @@ impl State {
             Some(Hold::Proposal) => "its ramp waits for the answer to a proposal",
             Some(Hold::Restore | Hold::Freeze) => "its ramp waits for the freeze to end",
             Some(Hold::Prerequisite) => "its ramp waits for a prerequisite",
+            Some(Hold::Dependent) => "its ramp waits, because a flag that depends on it is held",
         }
     }
 

@@ -22,17 +22,20 @@ const fn code_of(hold: Hold) -> ErrorCode {
         | Hold::Pause
         | Hold::Blindness
         | Hold::LeftPause => ErrorCode::CoolDown,
-        Hold::Archived | Hold::Proposal | Hold::Off | Hold::Prerequisite => {
+        Hold::Archived | Hold::Proposal | Hold::Off | Hold::Prerequisite | Hold::Dependent => {
             ErrorCode::StaleDecision
         }
     }
 }
 
-/// Refuses an increase for the first of the holds that block it.
-pub(crate) fn check_unheld(holds: &[ActiveHold], field: &str, value: &str) -> Result<(), Refusal> {
-    holds.first().map_or(Ok(()), |active| {
-        refuse(code_of(active.hold), field, value, active.hold.cause())
-    })
+/// Refuses an increase that this hold of `flag` blocks.
+pub(crate) fn refuse_held<T>(
+    active: &ActiveHold,
+    flag: &str,
+    field: &str,
+    value: &str,
+) -> Result<T, Refusal> {
+    refuse(code_of(active.hold), field, value, active.cause(flag))
 }
 
 /// What changes an experiment's split.
@@ -69,8 +72,9 @@ impl State {
                     mover_of_split(definition)
                 }
             };
-            let holds = self.holds_against(&flag.0, &flag.1, mover);
-            check_unheld(&holds, "decision", &decision.experiment)?;
+            if let Some(active) = self.holds_against(&flag.0, &flag.1, mover).first() {
+                return refuse_held(active, &flag.1, "decision", &decision.experiment);
+            }
         }
 
         let until_ms = record.map_or(0, |record| record.cool_down_until_ms);

@@ -36,10 +36,12 @@ pub enum Hold {
     Off,
     /// A prerequisite keeps every user from the flag's rules.
     Prerequisite,
+    /// A flag that requires this one is suspected of harm, and would reach more users through it.
+    Dependent,
 }
 
 impl Hold {
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::Archived,
         Self::KillSwitch,
         Self::Rollback,
@@ -53,26 +55,8 @@ impl Hold {
         Self::Freeze,
         Self::Off,
         Self::Prerequisite,
+        Self::Dependent,
     ];
-
-    /// The hold as a clause, for a refusal.
-    #[must_use]
-    pub const fn cause(self) -> &'static str {
-        match self {
-            Self::Archived => "the flag is archived",
-            Self::KillSwitch => "the flag is tripped",
-            Self::Rollback => "the flag's rollout is rolled back",
-            Self::Reduction | Self::StepBack | Self::Pause | Self::Blindness => {
-                "a guardrail holds the flag"
-            }
-            Self::LeftPause => "a guardrail's pause waits for a person",
-            Self::Proposal => "a proposal to reduce the flag's traffic needs an answer",
-            Self::Restore => "the environment is held after a restore",
-            Self::Freeze => "the environment is in a freeze window",
-            Self::Off => "the flag is disabled",
-            Self::Prerequisite => "a prerequisite keeps every user from the flag",
-        }
-    }
 
     /// Whether a guardrail has imposed it, and not merely proposed it.
     #[must_use]
@@ -90,7 +74,8 @@ impl Hold {
             | Self::Restore
             | Self::Freeze
             | Self::Off
-            | Self::Prerequisite => false,
+            | Self::Prerequisite
+            | Self::Dependent => false,
         }
     }
 }
@@ -112,6 +97,8 @@ pub enum HoldEnd {
     TurnedOn,
     /// This flag can serve a required variant again, or is no longer required.
     PrerequisiteMet(String),
+    /// The dependent flag's own hold ends. That flag has no name here, because a reader may not be allowed to see it.
+    DependentReleased { needs_person: bool },
 }
 
 /// A hold that is in force.
@@ -122,8 +109,39 @@ pub struct ActiveHold {
 }
 
 impl ActiveHold {
-    const fn new(hold: Hold, end: HoldEnd) -> Self {
+    pub(super) const fn new(hold: Hold, end: HoldEnd) -> Self {
         Self { hold, end }
+    }
+
+    /// The hold on `flag` as a clause that can follow `because`. Refusals and reports take their words from here.
+    #[must_use]
+    pub fn cause(&self, flag: &str) -> String {
+        match (self.hold, &self.end) {
+            (Hold::Archived, _) => format!("flag {flag} is archived"),
+            (Hold::KillSwitch, _) => format!("the kill switch of {flag} is on"),
+            (Hold::Rollback, _) => format!("a guardrail has undone the rollout of {flag}"),
+            (Hold::Reduction, _) => format!("a guardrail has reduced the traffic of {flag}"),
+            (Hold::StepBack, HoldEnd::Person) => {
+                format!("service-wide metrics got worse twice during the rollout of {flag}")
+            }
+            (Hold::StepBack | Hold::Pause | Hold::Blindness, _) => {
+                format!("a guardrail pauses traffic increases of {flag}")
+            }
+            (Hold::LeftPause, _) => {
+                format!("a guardrail's pause of {flag} has outlasted the release that it stopped")
+            }
+            (Hold::Proposal, HoldEnd::Answer(number)) => {
+                format!("decision {number} needs approval")
+            }
+            (Hold::Proposal, _) => "a decision needs approval".to_owned(),
+            (Hold::Restore, _) => {
+                "the cluster was restored from a backup, and its automation is held".to_owned()
+            }
+            (Hold::Freeze, _) => "a freeze lasts".to_owned(),
+            (Hold::Off, _) => format!("flag {flag} is off"),
+            (Hold::Prerequisite, _) => format!("a prerequisite keeps every user from {flag}"),
+            (Hold::Dependent, _) => format!("a flag that depends on {flag} is suspected of harm"),
+        }
     }
 
     /// The log time at which it ends, if that is known.
@@ -139,6 +157,7 @@ impl ActiveHold {
     #[must_use]
     pub const fn needs_person(&self) -> bool {
         match self.end {
+            HoldEnd::DependentReleased { needs_person } => needs_person,
             HoldEnd::Person
             | HoldEnd::Answer(_)
             | HoldEnd::FreezeRemoved(_)
@@ -187,16 +206,13 @@ impl State {
         let Some(record) = self.flag_record(environment, flag) else {
             return all;
         };
-        let id = key(environment, flag);
 
         if record.trip.is_some() {
             all.push(ActiveHold::new(Hold::KillSwitch, HoldEnd::Person));
         }
-        all.extend(rollout_hold(record));
-        all.extend(self.guardrail_hold(&id, record));
-        all.extend(self.left_pause(record));
-        all.extend(self.proposal_hold(&id));
+        all.extend(self.protective_holds(record));
         all.extend(self.definition_holds(record));
+        all.extend(self.dependent_hold(record));
 
         all.sort_by_key(|active| active.hold);
         all
@@ -245,6 +261,18 @@ impl State {
 
         let end_ms = std::iter::successors(end_of_freeze(&time_ms), end_of_freeze).last()?;
         Some(ActiveHold::new(Hold::Freeze, HoldEnd::Time(end_ms)))
+    }
+
+    /// The holds that guardrails and alarms have imposed or proposed, apart from the kill switch.
+    pub(super) fn protective_holds(&self, record: &FlagRecord) -> Vec<ActiveHold> {
+        let id = key(&record.environment, &record.flag);
+        let holds = [
+            rollout_hold(record),
+            self.guardrail_hold(&id, record),
+            self.left_pause(record),
+            self.proposal_hold(&id),
+        ];
+        holds.into_iter().flatten().collect()
     }
 
     fn guardrail_hold(&self, flag: &Key, record: &FlagRecord) -> Option<ActiveHold> {

@@ -10,6 +10,7 @@
 //! Reports ask the same functions, so what they call waiting does wait.
 
 pub(crate) mod clocks;
+mod dependents;
 mod ends;
 mod exposure;
 mod fence;
@@ -17,7 +18,7 @@ mod holds;
 mod table;
 
 pub(crate) use exposure::SegmentEdit;
-pub(crate) use fence::check_unheld;
 pub use fence::mover_of_split;
+pub(crate) use fence::refuse_held;
 pub use holds::{ActiveHold, Hold, HoldEnd};
 pub use table::{Answer, Mover, answer, blocks};

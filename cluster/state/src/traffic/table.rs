@@ -51,13 +51,14 @@ pub enum Answer {
 const MAY_TURN_ON: &str = "It may be the change that turns the flag on. If it leaves the flag off, nobody gets a variant, and a launch fails.";
 const FAILS_IF_ARCHIVED: &str = "It fails at its time and changes nothing, so that restoring the flag does not launch an old plan.";
 const AGENT_MAY_TURN_ON: &str = "This state is no sign of harm, and an agent may prepare or launch such a flag. Every other hold still binds the agent.";
+const AGENT_ASKS_EACH_FLAG: &str = "The write is refused if the held flag would gain users by it, because an agent's write is checked against the holds of every flag that it raises.";
 
 /// What a hold does to a mover. There is no wildcard, so a new hold or mover does not compile until each pair has an answer.
 #[must_use]
 pub const fn answer(hold: Hold, mover: Mover) -> Answer {
     use Hold::{
-        Archived, Blindness, Freeze, KillSwitch, LeftPause, Off, Pause, Prerequisite, Proposal,
-        Reduction, Restore, Rollback, StepBack,
+        Archived, Blindness, Dependent, Freeze, KillSwitch, LeftPause, Off, Pause, Prerequisite,
+        Proposal, Reduction, Restore, Rollback, StepBack,
     };
     use Mover::{Agent, Allocation, End, Ramp, Round, Schedule, Ship, Stage, Step};
 
@@ -65,8 +66,12 @@ pub const fn answer(hold: Hold, mover: Mover) -> Answer {
         (Off, Schedule | End) => Answer::Allows(MAY_TURN_ON),
         (Archived, Schedule | End) => Answer::Allows(FAILS_IF_ARCHIVED),
         (Archived | Off | Prerequisite, Agent) => Answer::Allows(AGENT_MAY_TURN_ON),
-        (Archived | Off | Prerequisite, Stage | Ramp | Step | Allocation | Ship | Round)
-        | (Prerequisite, Schedule | End)
+        (Dependent, Agent) => Answer::Allows(AGENT_ASKS_EACH_FLAG),
+        (
+            Archived | Off | Prerequisite | Dependent,
+            Stage | Ramp | Step | Allocation | Ship | Round,
+        )
+        | (Prerequisite | Dependent, Schedule | End)
         | (
             KillSwitch | Rollback | Reduction | StepBack | Pause | Blindness | LeftPause | Proposal
             | Restore | Freeze,

@@ -24,6 +24,7 @@ const fn hold_title(hold: Hold) -> &'static str {
         Hold::Freeze => "Freeze",
         Hold::Off => "Off",
         Hold::Prerequisite => "Prerequisite",
+        Hold::Dependent => "Held dependent",
     }
 }
 

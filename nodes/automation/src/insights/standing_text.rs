@@ -311,6 +311,10 @@ fn hold_step(standing: &Standing, flag: &str, active: &ActiveHold) -> String {
             resume_step(standing, &format!("rollout resume {flag}"))
         }
         (_, HoldEnd::Person) => guardrail_step(standing, flag),
+        (_, HoldEnd::DependentReleased { .. }) => format!(
+            "{} lists the flags that require it.",
+            run(format!("flag get {flag}"))
+        ),
     }
 }
 

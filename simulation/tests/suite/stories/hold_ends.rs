@@ -2,8 +2,9 @@
 
 use featureops_proto::timestamp;
 use featureops_simulation::story::{MINUTE, Person, SECOND, Story};
+use featureops_state::traffic::Hold;
 
-use super::users_with;
+use super::{assert_says, users_with};
 
 const USERS: usize = 40;
 
@@ -72,6 +73,86 @@ fn a_proposed_rollback_outlasts_a_scheduled_switch_off_and_holds_its_end() {
         story.wait(10 * SECOND);
         assert!(operator.json("flag get wallet")["trip"].is_object());
         assert_eq!(users_with(&operator, "wallet", USERS), 0);
+    });
+}
+
+/// `tips` requires `cart`, which requires `wallet`. That has 20% of the users, and is to get the rest in a minute.
+fn launch_behind_two_flags(operator: &Person<'_>) {
+    operator.run("flag create wallet");
+    operator.run("flag on wallet --share 20%");
+    for (flag, required) in [("cart", "wallet"), ("tips", "cart")] {
+        operator.run(&format!("flag create {flag}"));
+        operator.run(&format!(
+            "flag set {flag} --update --prerequisite {required}=on"
+        ));
+        operator.run(&format!("flag on {flag} --yes"));
+    }
+    operator.run("flag on wallet --at +1m --yes");
+}
+
+#[test]
+fn a_proposed_rollback_holds_the_launch_of_a_flag_that_it_depends_on() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        launch_behind_two_flags(&operator);
+        let early_users = users_with(&operator, "tips", USERS);
+        propose_rollback(&operator, "tips");
+
+        story.wait(2 * MINUTE);
+        assert_eq!(users_with(&operator, "tips", USERS), early_users);
+        let status = operator.attempt("status").stdout;
+        assert_says(
+            &status,
+            "a flag that depends on wallet is suspected of harm",
+        );
+
+        operator.run("decision reject 1 --yes");
+        story.wait(10 * SECOND);
+        assert_eq!(users_with(&operator, "tips", USERS), USERS);
+    });
+}
+
+#[test]
+fn a_dependent_that_can_gain_nobody_holds_no_other_flag() {
+    for stop in [
+        "trip tips --reason Errors",
+        "flag off tips --yes",
+        "flag off cart --yes",
+    ] {
+        Story::play(1, |story| {
+            let operator = story.operator();
+            launch_behind_two_flags(&operator);
+            propose_rollback(&operator, "tips");
+            operator.run(stop);
+
+            story.wait(2 * MINUTE);
+            assert_eq!(users_with(&operator, "wallet", USERS), USERS, "{stop}");
+            assert_eq!(users_with(&operator, "tips", USERS), 0, "{stop}");
+        });
+    }
+}
+
+#[test]
+fn a_dependent_that_lacks_data_gets_the_users_who_can_bring_them() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("telemetry configure --period 1s");
+        operator.run("metric set declined --kind proportion --direction lower");
+        launch_behind_two_flags(&operator);
+        // A guard pauses only a flag that it expects to grow.
+        operator.run(r#"flag off tips --for 'country = "ES"' --until +30d --yes"#);
+        operator.run("guardrail set tips --metric declined");
+
+        let is_blind = || {
+            let holds = story
+                .host()
+                .replica
+                .read(|state| state.holds("production", "tips"));
+            holds.iter().any(|active| active.hold == Hold::Blindness)
+        };
+        story.wait_until(50 * SECOND, is_blind);
+        story.wait(2 * MINUTE);
+        assert_eq!(users_with(&operator, "wallet", USERS), USERS);
     });
 }
 

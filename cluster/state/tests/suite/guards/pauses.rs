@@ -708,7 +708,7 @@ fn under_any_hold_an_agent_may_do_exactly_what_gives_nobody_the_variant() {
                     ..Default::default()
                 }));
             },
-            "flag checkout wait, because the flag is tripped",
+            "flag checkout wait, because the kill switch of checkout is on",
         ),
     ];
 

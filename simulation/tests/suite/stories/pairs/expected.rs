@@ -4,8 +4,8 @@
 //! No match has a wildcard: a new hold or mover does not compile until each of its pairs has an entry.
 
 use featureops_state::traffic::Hold::{
-    Archived, Blindness, Freeze, KillSwitch, LeftPause, Off, Pause, Prerequisite, Proposal,
-    Reduction, Restore, Rollback, StepBack,
+    Archived, Blindness, Dependent, Freeze, KillSwitch, LeftPause, Off, Pause, Prerequisite,
+    Proposal, Reduction, Restore, Rollback, StepBack,
 };
 use featureops_state::traffic::Mover::{
     Agent, Allocation, End, Ramp, Round, Schedule, Ship, Stage, Step,
@@ -87,7 +87,7 @@ pub fn of_increase(hold: Hold, mover: Mover) -> Increase {
         | (Rollback | StepBack, Stage | Ramp | Schedule | End | Round | Agent)
         | (LeftPause, Ramp | Schedule | End | Round | Agent)
         | (
-            KillSwitch | Reduction | Pause | Blindness | Proposal | Restore | Freeze,
+            KillSwitch | Reduction | Pause | Blindness | Proposal | Restore | Freeze | Dependent,
             Stage | Ramp | Schedule | End | Step | Allocation | Ship | Round | Agent,
         ) => Increase::Waits,
     }
@@ -107,7 +107,7 @@ pub fn of_decrease(hold: Hold, mover: Mover) -> Decrease {
         Schedule | End | Agent => match hold {
             Archived | Off => Decrease::Absent("a write finds no users to take the variant from"),
             KillSwitch | Rollback | Reduction | StepBack | Pause | Blindness | LeftPause
-            | Proposal | Restore | Freeze | Prerequisite => Decrease::GoesOn,
+            | Proposal | Restore | Freeze | Prerequisite | Dependent => Decrease::GoesOn,
         },
         Allocation => match hold {
             Archived => Decrease::Absent(EXPERIMENT_STAYS),
@@ -116,7 +116,7 @@ pub fn of_decrease(hold: Hold, mover: Mover) -> Decrease {
                 Decrease::Absent("no user enters the experiment, so it learns nothing")
             }
             Reduction => Decrease::Absent("the share is already below what a bandit would leave"),
-            Pause | Blindness | Proposal | Restore | Freeze => Decrease::GoesOn,
+            Pause | Blindness | Proposal | Restore | Freeze | Dependent => Decrease::GoesOn,
         },
     }
 }
@@ -138,7 +138,7 @@ const fn source(hold: Hold) -> Source {
         Proposal => Source::Alarm,
         KillSwitch | Off => Source::Switch,
         Archived => Source::Archive,
-        Prerequisite => Source::OtherFlag,
+        Prerequisite | Dependent => Source::OtherFlag,
         Restore | Freeze => Source::Environment,
     }
 }
@@ -193,5 +193,6 @@ pub const fn reason_codes(hold: Hold) -> &'static [&'static str] {
         Freeze => &["frozen", "overdue"],
         Off => &["no_users"],
         Prerequisite => &["no_users", "prerequisite", "overdue"],
+        Dependent => &["dependent_held"],
     }
 }

@@ -20,6 +20,8 @@ const REMOVE_GUARDRAIL: &str = "guardrail remove f";
 /// For the holds that come from a rollout. Its audience is not the crowd, and its first stage outlasts the story.
 const GERMAN_ROLLOUT: &str =
     r#"rollout start f --variant on --for 'country = "DE"' --stages 50:1d,100"#;
+const DEPENDENT: &str = "flag set child --type boolean --variant on=true --variant off=false --default off --safe off \
+                         --prerequisite f=on --rule 'always -> on'";
 const RESUME: &str = "resume f --reason Fixed";
 const FREEZE_REASON: &str = "Sale";
 
@@ -164,6 +166,11 @@ pub fn impose(scene: &Scene<'_>, hold: Hold, mover: Mover) -> Played {
         Hold::Freeze => scene.run(&format!("freeze add --for 1d --reason {FREEZE_REASON}")),
         Hold::Off => scene.run("flag off f"),
         Hold::Prerequisite => scene.run("trip gate --reason Outage"),
+        Hold::Dependent => {
+            scene.run(DEPENDENT)?;
+            scene.run("autonomy set child --protection recommend")?;
+            scene.run("alarm child --source pager --reason Latency")
+        }
     }
 }
 
@@ -183,9 +190,9 @@ pub fn sustain(scene: &Scene<'_>, hold: Hold) -> Played {
     Ok(())
 }
 
-fn newest_decision(scene: &Scene<'_>, is_wanted: fn(&Decision) -> bool) -> String {
+fn newest_decision(scene: &Scene<'_>, flag: &str, is_wanted: fn(&Decision) -> bool) -> String {
     scene.read(|state| {
-        let mut decisions = state.flag_decisions(ENVIRONMENT, FLAG);
+        let mut decisions = state.flag_decisions(ENVIRONMENT, flag);
         let found = decisions.find(|decision| is_wanted(decision)).unwrap();
         key_of(&found.name).to_owned()
     })
@@ -212,7 +219,7 @@ pub fn lift(scene: &Scene<'_>, hold: Hold) -> Played {
         Hold::Archived => scene.run("flag revert f --all-environments"),
         Hold::KillSwitch | Hold::Rollback | Hold::LeftPause => scene.run(RESUME),
         Hold::Reduction => {
-            let number = newest_decision(scene, is_reduction);
+            let number = newest_decision(scene, FLAG, is_reduction);
             scene.run(&format!("decision revert {number}"))?;
             scene.run(REMOVE_GUARDRAIL)
         }
@@ -227,8 +234,13 @@ pub fn lift(scene: &Scene<'_>, hold: Hold) -> Played {
             scene.run(REMOVE_GUARDRAIL)
         }
         Hold::Blindness => scene.run(REMOVE_GUARDRAIL),
-        Hold::Proposal => {
-            let number = newest_decision(scene, |decision| decision.policy == ALARM_POLICY);
+        Hold::Proposal | Hold::Dependent => {
+            let flag = if hold == Hold::Proposal {
+                FLAG
+            } else {
+                "child"
+            };
+            let number = newest_decision(scene, flag, |decision| decision.policy == ALARM_POLICY);
             scene.run(&format!("decision reject {number}"))
         }
         Hold::Restore => {
