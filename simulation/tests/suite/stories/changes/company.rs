@@ -5,14 +5,17 @@ use std::time::Duration;
 
 use featureops_evaluation::{Context, evaluate_flag, flag_bucket};
 use featureops_proto::v1::ListSchedulesRequest;
-use featureops_simulation::story::{Output, Person, Story};
+use featureops_simulation::story::{MINUTE, Output, Person, Story};
 use prost_types::Struct;
 use serde_json::json;
 
+use super::late;
 use super::reference::{AUDIENCES, Audience, Flag, Table, Timed, Wish};
 use super::steps::{Action, Step, Timing};
 
 const HOUR_SECONDS: i64 = 3_600;
+/// Late steps keep their distance, so they can follow each other for longer than the story took.
+const CATCH_UP_HOURS: u32 = 1_000;
 const CONFLICT: u8 = 5;
 /// The country of the segment `testers` in each team's project.
 const TESTERS: [&str; 2] = ["DE", "FR"];
@@ -28,6 +31,8 @@ struct Team<'a> {
     production: Flag,
     staging: Table,
     is_tripped: bool,
+    /// A step has come due during a hold, so those that are pending may run after their times.
+    is_late: bool,
     requests: Vec<Timed>,
     /// Each with the flag's version.
     past: Vec<(u64, Table)>,
@@ -159,6 +164,7 @@ impl<'a> Company<'a> {
                 production: Flag::default(),
                 staging: Table::default(),
                 is_tripped: false,
+                is_late: false,
                 requests: Vec::new(),
                 past: vec![(flag.flag_version(), Table::default())],
                 file: Table::default(),
@@ -393,8 +399,10 @@ impl<'a> Company<'a> {
                 let Some(old) = self.teams[team].production.waiting.pop() else {
                     return Ok(());
                 };
-                let later =
-                    |time: Option<i64>| time.map(|time| time + i64::from(hours) * HOUR_SECONDS);
+                // An overdue change is postponed by whole hours from the present one.
+                let overdue_hours = (now / HOUR_SECONDS - old.start.unwrap() / HOUR_SECONDS).max(0);
+                let delay = (overdue_hours + i64::from(hours)) * HOUR_SECONDS;
+                let later = |time: Option<i64>| time.map(|time| time + delay);
                 let moved = Timed::new(old.id.clone(), old.wish, later(old.start), later(old.end));
                 let change = if self.submit(team, &moved, " --replace")? {
                     moved
@@ -568,11 +576,45 @@ impl<'a> Company<'a> {
         10 * users.iter().filter(has_it).count() as i32
     }
 
+    fn is_held(&self, team: &Team<'_>) -> bool {
+        team.is_tripped || (team.production.table.has_prerequisite && !self.meets_prerequisite)
+    }
+
+    /// Brings the reference up to the present. Steps run at their times, unless a hold has made the flag late.
+    fn run_steps(&mut self, index: usize) -> Checked {
+        let now = self.now();
+        let is_held = self.is_held(&self.teams[index]);
+        let story = self.story;
+        let team = &mut self.teams[index];
+        let Some(due) = team.production.next_due() else {
+            team.is_late = false;
+            return Ok(());
+        };
+        if due > now {
+            return Ok(());
+        }
+
+        team.is_late |= is_held;
+        if !team.is_late {
+            team.production.run_until(now);
+            return Ok(());
+        }
+
+        let replica = &story.host().replica;
+        story.wait_until(MINUTE, || {
+            replica.read(|state| state.due_schedules(1).is_empty())
+        });
+        story.wait(Duration::from_millis(200));
+        let schedules =
+            replica.read(|state| state.schedules("production", "", usize::MAX, team.key, true));
+        let followed = late::follow(&mut team.production, &schedules, is_held, now);
+        followed.or_else(|problem| self.fail(&format!("at {now}, {problem}")))
+    }
+
     fn compare_users(&self, team: &Team<'_>) -> Checked {
         use Audience::*;
         let table = &team.production.table;
-        let is_withheld =
-            team.is_tripped || table.is_off || (table.has_prerequisite && !self.meets_prerequisite);
+        let is_withheld = table.is_off || self.is_held(team);
         let groups: [(&str, &str, &[Audience]); 6] = [
             ("US", "free", &[Everyone]),
             ("DE", "free", &[Germany]),
@@ -623,6 +665,11 @@ impl<'a> Company<'a> {
 
     /// What the timeline shows of each pending step is what the reference does then.
     fn compare_timeline(&self, team: &Team<'_>) -> Checked {
+        // The order in which overdue steps run depends on when the hold ends.
+        if team.production.steps().any(|due| due <= self.now()) {
+            return Ok(());
+        }
+
         let request = ListSchedulesRequest {
             parent: "environments/production".into(),
             flag: team.key.into(),
@@ -659,10 +706,9 @@ impl<'a> Company<'a> {
 
     fn compare(&mut self) -> Checked {
         for index in 0..self.teams.len() {
-            let now = self.now();
+            self.run_steps(index)?;
             let version = self.version(index);
             let team = &mut self.teams[index];
-            team.production.run_until(now);
             if team
                 .past
                 .last()
@@ -695,11 +741,12 @@ impl<'a> Company<'a> {
         }
     }
 
+    fn steps(&self) -> impl Iterator<Item = i64> {
+        self.teams.iter().flat_map(|team| team.production.steps())
+    }
+
     fn next_due(&self) -> Option<i64> {
-        self.teams
-            .iter()
-            .filter_map(|team| team.production.next_due())
-            .min()
+        self.steps().filter(|due| *due > self.now()).min()
     }
 
     fn jump_to(&self, time: i64) {
@@ -711,34 +758,30 @@ impl<'a> Company<'a> {
         self.story.wait(Duration::from_secs(1));
     }
 
-    /// Ends the holds that would delay a step, because the reference runs each step at its time.
-    fn end_holds_before(&mut self, due: i64) -> Checked {
-        for team in 0..self.teams.len() {
-            let production = &self.teams[team].production;
-            if production.next_due() != Some(due) {
-                continue;
-            }
-            if production.table.has_prerequisite && !self.meets_prerequisite {
-                self.act(team, Action::SetPrerequisiteFlag(true))?;
-            }
-            if self.teams[team].is_tripped {
-                self.act(team, Action::Resume)?;
-            }
-        }
-        Ok(())
-    }
-
     fn await_schedules(&mut self, until: i64) -> Checked {
         while let Some(due) = self.next_due().filter(|due| *due <= until) {
-            self.end_holds_before(due)?;
             self.jump_to(due);
             self.compare()?;
         }
         Ok(())
     }
 
+    /// Lets every step come due, and then ends the holds. No step may be left.
     pub fn await_all_schedules(&mut self) -> Checked {
-        self.await_schedules(i64::MAX)
+        self.await_schedules(i64::MAX)?;
+        self.act(0, Action::SetPrerequisiteFlag(true))?;
+        for team in 0..self.teams.len() {
+            self.act(team, Action::Resume)?;
+        }
+
+        for _ in 0..CATCH_UP_HOURS {
+            self.compare()?;
+            if self.steps().next().is_none() {
+                return Ok(());
+            }
+            self.jump_to(self.now() + HOUR_SECONDS);
+        }
+        self.fail("a step still waits, although nothing holds it")
     }
 
     /// People act at the start of an hour, when no schedule is due.

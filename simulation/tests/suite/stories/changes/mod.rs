@@ -3,6 +3,7 @@
 mod amending;
 mod company;
 mod files;
+mod late;
 mod reference;
 mod requests;
 mod schedules;

@@ -54,6 +54,13 @@ impl Table {
         self.named.get(&audience) == Some(&0)
     }
 
+    /// Whether an audience has a higher share than it had `before`.
+    pub fn rises_from(&self, before: &Self) -> bool {
+        AUDIENCES
+            .iter()
+            .any(|audience| self.standing(*audience) > before.standing(*audience).max(0))
+    }
+
     /// Being off is less than having no share, and being excluded is less still.
     fn standing(&self, audience: Audience) -> i32 {
         match () {
@@ -381,32 +388,51 @@ impl Flag {
         self.replace(ended.taken_back(&self.table, &later), true);
     }
 
-    pub fn next_due(&self) -> Option<i64> {
+    /// The times of the starts and ends to come. No two are equal, so a time names its step.
+    pub fn steps(&self) -> impl Iterator<Item = i64> {
         let ends = self.active.iter().filter_map(|change| change.end);
         self.waiting
             .iter()
             .filter_map(|change| change.start)
             .chain(ends)
-            .min()
     }
 
+    pub fn next_due(&self) -> Option<i64> {
+        self.steps().min()
+    }
+
+    /// The change that starts at this time.
+    pub fn starting(&self, due: i64) -> Option<&Timed> {
+        self.waiting.iter().find(|change| change.start == Some(due))
+    }
+
+    fn take_start(&mut self, due: i64) -> Option<Timed> {
+        let mut waiting = self.waiting.iter();
+        let index = waiting.position(|change| change.start == Some(due))?;
+        Some(self.waiting.remove(index))
+    }
+
+    /// Fails a start that has waited too long.
+    pub fn miss(&mut self, due: i64) {
+        let missed = self.take_start(due);
+        self.failed.extend(missed.map(|change| change.id));
+    }
+
+    pub fn run(&mut self, due: i64) {
+        if let Some(change) = self.take_start(due) {
+            return self.begin(change, true);
+        }
+        let index = self
+            .active
+            .iter()
+            .position(|change| change.end == Some(due));
+        self.end(index.unwrap());
+    }
+
+    /// Runs each step at its time, as if nothing held the flag.
     pub fn run_until(&mut self, now: i64) {
         while let Some(due) = self.next_due().filter(|due| *due <= now) {
-            if let Some(index) = self
-                .waiting
-                .iter()
-                .position(|change| change.start == Some(due))
-            {
-                let change = self.waiting.remove(index);
-                self.begin(change, true);
-            } else {
-                self.end(
-                    self.active
-                        .iter()
-                        .position(|change| change.end == Some(due))
-                        .unwrap(),
-                );
-            }
+            self.run(due);
         }
     }
 }
