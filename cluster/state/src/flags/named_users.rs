@@ -307,6 +307,16 @@ impl Eraser<'_> {
         self.texts(&mut review.hints);
         self.texts(review.audiences.iter_mut().map(|share| &mut share.audience));
 
+        for impact in review.impacts.values_mut() {
+            self.texts([&mut impact.named_users_note, &mut impact.unknown_reason]);
+            self.texts(impact.notes.iter_mut().chain(&mut impact.hints));
+            self.texts(
+                impact
+                    .rollout
+                    .iter_mut()
+                    .map(|outlook| &mut outlook.command),
+            );
+        }
         for step in &mut review.timeline {
             self.texts([&mut step.title, &mut step.failure]);
             self.texts(step.audiences.iter_mut().map(|served| &mut served.audience));

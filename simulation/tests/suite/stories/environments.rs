@@ -232,6 +232,7 @@ fn an_archive_waits_for_approval_only_where_that_is_required_and_is_undone() {
 fn one_environment_refuses_and_the_others_change() {
     with_cart(|story, admin| {
         admin.working_in("dev").run("trip cart --reason Errors");
+        story.wait(MINUTE);
         variant(admin, "staging", "cart", "ada");
         story.wait(MINUTE);
 

@@ -193,7 +193,7 @@ fn a_confirming_test_keeps_the_share_and_bad_shares_change_nothing() {
         person.run("flag create cart");
         for (options, cause) in [
             ("--share 0%", "above 0%"),
-            ("--share 120%", "up to 100%"),
+            ("--share 120%", "from 0% to 100%"),
             ("--share 20% --randomize-by accountId", "one accountId"),
         ] {
             assert_says(&person.attempt(&format!("{RUN} {options}")).stderr, cause);

@@ -318,7 +318,7 @@ fn an_end_fails_whole_if_a_part_of_it_is_invalid_or_raises_exposure() {
         Timed::new(story, "cake", menu, &["variants", "forced"], 4)
             .submit(&operator)
             .unwrap();
-        operator.run("flag force menu --unit critic --variant cake");
+        operator.run("flag force menu --unit critic --variant cake --yes");
 
         // The end would bring back a rule.
         operator.run("flag create lane");
@@ -331,7 +331,7 @@ fn an_end_fails_whole_if_a_part_of_it_is_invalid_or_raises_exposure() {
         Timed::new(story, "closed", lane, &["rules", "description"], 4)
             .submit(&operator)
             .unwrap();
-        operator.run("flag set lane --update --description Broken");
+        operator.run("flag set lane --update --description Broken --yes");
 
         let versions = || ["menu", "lane"].map(|key| flag(&operator, key).flag_version);
         let before = versions();

@@ -119,7 +119,7 @@ fn an_editor_of_a_prefix_starts_an_experiment_but_changes_no_shared_metric() {
         let draft =
             "experiment create next --flag maps-zoom --arm off --arm on --primary-metric search";
         let refused = editor.attempt(&format!(
-            "change submit --reason test -- metric set search --kind count + {draft}"
+            "change submit --reason test -- metric set search --update --kind count + {draft}"
         ));
         assert_eq!(refused.exit_code, NOT_PERMITTED, "{refused:?}");
     });

@@ -265,7 +265,7 @@ fn an_experiment_whose_audience_a_rule_takes_is_in_the_inbox() {
                 r#"flag on {flag} --for 'country in ["DE", "AT"]' --share 50%"#
             ));
             operator.run(&format!(
-                r#"experiment run {flag} --metric purchase --for 'country = "{country}"'"#
+                r#"experiment run {flag} --metric purchase --for 'country = "{country}"' --yes"#
             ));
         }
 

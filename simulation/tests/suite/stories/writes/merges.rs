@@ -76,7 +76,13 @@ fn edit_twice(operator: &Caller<'_>, delay: &str) -> Vec<(String, Value)> {
         let key = format!("{}-{number}", edits.field);
         operator.run(&format!("flag set {key} {PRICES}"));
         operator.run(&format!("{} {}", delay.replace("KEY", &key), edits.delayed));
-        let edited = operator.json(&format!("flag set {key} --update {}", edits.meanwhile));
+
+        // Only an edit that makes the delayed one fail needs a confirmation.
+        let confirmation = edits.conflict.map_or("", |_| "--yes");
+        let edited = operator.json(&format!(
+            "flag set {key} --update {} {confirmation}",
+            edits.meanwhile
+        ));
         flags.push((key, edited["etag"].clone()));
     }
     flags

@@ -71,7 +71,7 @@ fn a_member_works_alone_on_what_the_team_owns() {
 
         cleo.run("flag on ranking --for 'in-segment(buyers)'");
         anna.assert_refused("segment add buyers --unit bob", "ranking");
-        cleo.assert_refused("metric set purchase --kind count", "banner");
+        cleo.assert_refused("metric set purchase --update --kind count", "banner");
         assert_eq!(listed_flags(&admin, "--team pay"), ["banner", "checkout"]);
         assert_eq!(
             listed_flags(&admin, "--team pay --status rolled-back"),

@@ -207,6 +207,7 @@ fn a_stop_a_smaller_share_and_a_moved_end_need_no_confirmation() {
             "flag on sale --until +2h",
             "flag create label",
             "metric set purchase --kind proportion --direction higher",
+            "layer set page",
             "experiment create label-test --flag label --arm off --arm on --primary-metric purchase --layer page --layer-share 50%",
             "experiment start label-test",
             "experiment layer-share label-test 10%",
