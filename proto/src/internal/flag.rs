@@ -60,6 +60,7 @@ fields! {
     float_variants "float_variants" Serving,
     display_name "display_name" Label,
     disabled_serves_off "disabled_serves_off" Serving,
+    off_variant "off_variant" Serving,
 }
 
 fn only(flag: &Flag, is_wanted: impl Fn(Kind) -> bool) -> Flag {
@@ -232,9 +233,22 @@ pub fn boolean_variant(flag: &Flag, truth: bool) -> Option<&String> {
         .map(|(name, _)| name)
 }
 
-/// The variant that "off" means.
+/// The variant that "off" means: the one that the flag names, or else [`implied_off_variant`].
 #[must_use]
 pub fn off_variant(flag: &Flag) -> Option<&String> {
+    named_off_variant(flag).or_else(|| implied_off_variant(flag))
+}
+
+/// The flag's field `off_variant`, if the flag has that variant.
+#[must_use]
+pub fn named_off_variant(flag: &Flag) -> Option<&String> {
+    let named = flag.off_variant.as_ref()?;
+    flag.variants.contains_key(named).then_some(named)
+}
+
+/// The off variant of a flag that names none. Stored flags and released SDKs depend on this choice, so it must not change.
+#[must_use]
+pub fn implied_off_variant(flag: &Flag) -> Option<&String> {
     let named = |name: &str| flag.variants.get_key_value(name).map(|(name, _)| name);
     match flag.r#type() {
         ValueType::Boolean => boolean_variant(flag, false),
@@ -252,8 +266,9 @@ pub fn variant_meaning_off(flag: &Flag) -> Option<&String> {
         words.any(|word| name.eq_ignore_ascii_case(word))
     };
 
-    boolean_variant(flag, false)
-        .or(off_variant(flag))
+    named_off_variant(flag)
+        .or(boolean_variant(flag, false))
+        .or(implied_off_variant(flag))
         .or(flag.variants.keys().find(says_off))
 }
 
@@ -327,6 +342,22 @@ pub fn time_bound(condition: &Condition) -> Option<prost_types::Timestamp> {
     }
 }
 
+/// Whether the rule with this id serves the users outside an experiment's audience. `flag` must have its output fields.
+#[must_use]
+pub fn is_audience_rule(flag: &Flag, id: &str) -> bool {
+    flag.audience_rules.contains_key(id)
+}
+
+/// The id of the rule for the audience of the flag's running or paused experiment. `flag` must have its output fields.
+#[must_use]
+pub fn running_audience_rule(flag: &Flag) -> Option<&String> {
+    let running = flag.allocation.as_ref()?.experiment_number;
+    flag.audience_rules
+        .iter()
+        .find(|(_, experiment)| **experiment == running)
+        .map(|(id, _)| id)
+}
+
 /// What people call a rule.
 #[must_use]
 pub fn rule_name(rule: &Rule) -> &str {
@@ -382,7 +413,7 @@ mod tests {
             .unwrap();
         let output = "name imported flag_version etag archived create_time update_time trip allocation autonomy warnings \
                       origin held_variants dependent_flags rollout_basis_points rollout_undone team waiting_edits \
-                      rollout_measurement";
+                      rollout_measurement audience_rules";
         let names = flag.field.iter().map(|field| field.name());
         let mut writable: Vec<&str> = names
             .filter(|name| !output.split(' ').any(|output_field| output_field == *name))
