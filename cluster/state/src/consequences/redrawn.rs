@@ -6,7 +6,7 @@ use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Ramp, Rule, Split};
 
 use super::Kind;
-use crate::flags::earlier_splits::{covers, same_audience};
+use crate::flags::audiences::{covers, same_audience};
 
 /// Empty for the targeting key.
 fn attribute(split: &Split) -> &str {

@@ -1,9 +1,9 @@
 //! Flags: versions, history, and the message a reader gets.
 
-mod bucket_order;
+pub(crate) mod audiences;
+pub(crate) mod bucket_order;
 pub(crate) mod dependency_graph;
 pub(crate) mod display_names;
-pub(crate) mod earlier_splits;
 pub(crate) mod environments;
 pub(crate) mod held_variants;
 pub(crate) mod intents;

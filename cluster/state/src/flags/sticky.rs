@@ -3,7 +3,7 @@
 //! A plain split is recomputed on every write. When its first variant grows, all later boundaries move, and
 //! units switch between variants whose weights did not change. A sticky split moves only the last buckets of
 //! shrinking variants to growing ones. The map is stored in the definition, so history and reverts include
-//! it. From feature level 10, `earlier_splits` then replaces that map wherever the flag remembers one for the new weights.
+//! it. `draws` then replaces that map wherever the audience's draw has one for the new weights.
 
 use featureops_proto::internal::flag::{clear_clocks, keep_clocks};
 use featureops_proto::log::Refusal;
@@ -77,7 +77,7 @@ fn keep_hashing(split: &mut Split, held: Option<&Split>) {
     }
 }
 
-pub(super) fn split_of(rule: &Rule) -> Option<&Split> {
+pub(crate) fn split_of(rule: &Rule) -> Option<&Split> {
     match &rule.serve {
         Some(rule::Serve::Split(split)) => Some(split),
         _ => None,

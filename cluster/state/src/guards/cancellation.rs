@@ -12,7 +12,7 @@ use super::rollouts::{active, at_share, taken_back};
 use super::shares;
 use crate::State;
 use crate::flags::MAX_RULES;
-use crate::flags::earlier_splits::{covers, same_audience};
+use crate::flags::audiences::{covers, same_audience};
 use crate::replay::levels;
 use crate::state::{Key, key};
 

@@ -4,6 +4,7 @@
 //! Nothing here may change its behavior, or call a function whose behavior changes. `tests/logs` holds logs that check it.
 
 pub(crate) mod commands;
+mod earlier_splits;
 mod holds;
 pub mod levels;
 pub(crate) mod ramps;

@@ -10,8 +10,8 @@ use prost_types::value::Kind;
 
 use super::Barrier;
 use crate::State;
+use crate::flags::audiences::implies;
 use crate::flags::dependency_graph::MAX_LEVELS;
-use crate::flags::earlier_splits::implies;
 use crate::replay::levels;
 use crate::state::{Key, key};
 

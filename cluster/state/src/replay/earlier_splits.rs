@@ -1,51 +1,25 @@
-//! Makes the same share mean the same users.
+//! How feature level 10 made the same share mean the same users.
 //!
 //! A flag remembers the splits that its audiences have had. A sticky split that gets new weights takes its buckets from them:
 //! with two variants for any share, and with more for weights that it has had before. The memory outlasts the rule, so a share
 //! also finds its users again after 0%, 100% or an exclusion.
 
-use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Flag, Rule, Run, Split};
+use featureops_proto::v1::{Flag, Rule, Run, Split};
 use prost::Message as _;
 
-use super::bucket_order::{BucketMap, weights};
-use super::sticky::split_of;
+use super::levels;
 use crate::State;
 use crate::experiments::allocation::BUCKETS;
+use crate::flags::audiences::{covers, same_audience};
+use crate::flags::bucket_order::{BucketMap, weights};
+use crate::flags::sticky::split_of;
 use crate::guards::{rollouts, shares};
-use crate::replay::levels;
 use crate::state::Key;
 
 /// What one flag remembers. The split that changed longest ago is forgotten first.
 const MAX_SPLITS: usize = 32;
 const MAX_BYTES: usize = 64 << 10;
-
-/// Whether whoever meets `narrow` is known to meet `wide`: it is the same condition, or lists fewer values.
-pub(crate) fn implies(narrow: &Condition, wide: &Condition) -> bool {
-    let is_list = |condition: &Condition| {
-        matches!(condition.operator(), Operator::Equals | Operator::In)
-            && condition.options.is_none()
-    };
-    let lists_fewer = is_list(narrow)
-        && is_list(wide)
-        && narrow.attribute == wide.attribute
-        && narrow
-            .values
-            .iter()
-            .all(|value| wide.values.contains(value));
-    narrow == wide || lists_fewer
-}
-
-/// Whether the `wide` conditions hold for everyone who meets the `narrow` ones. Replay depends on it, so it must not get cleverer.
-pub(crate) fn covers(wide: &[Condition], narrow: &[Condition]) -> bool {
-    wide.iter()
-        .all(|wanted| narrow.iter().any(|given| implies(given, wanted)))
-}
-
-pub(crate) fn same_audience(one: &[Condition], other: &[Condition]) -> bool {
-    covers(one, other) && covers(other, one)
-}
 
 fn map_of(rule: &Rule) -> Option<BucketMap<'_>> {
     BucketMap::of(split_of(rule)?)
@@ -163,7 +137,7 @@ fn with_present(earlier: &[Rule], present: &[Rule]) -> Vec<Rule> {
 }
 
 /// Gives the settled sticky splits of `definition` the buckets that their shares have in `present`, or had in `earlier`.
-pub fn nest_shares(definition: &mut Flag, present: &Flag, earlier: &[Rule], now_ms: i64) {
+fn nest_shares(definition: &mut Flag, present: &Flag, earlier: &[Rule], now_ms: i64) {
     let is_new_split = |rule: &Rule| split_of(rule).is_some() && !present.rules.contains(rule);
     if !definition.rules.iter().any(is_new_split) {
         return;
@@ -202,14 +176,14 @@ impl State {
         Some((record.definition.as_ref()?, &record.earlier_splits))
     }
 
-    pub(crate) fn nest_shares(&self, flag: &Key, definition: &mut Flag) {
+    pub(crate) fn earlier_nest_shares(&self, flag: &Key, definition: &mut Flag) {
         // A rollout that comes down from 100% writes its split anew.
         if self
             .flags
             .get(flag)
             .is_some_and(|record| rollouts::active(record).is_some())
         {
-            self.recall_hashing(flag, definition);
+            self.earlier_recall_hashing(flag, definition);
         }
         if let Some((present, earlier)) = self.split_memory(flag) {
             nest_shares(definition, present, earlier, self.log_time_ms());
@@ -217,7 +191,7 @@ impl State {
     }
 
     /// A sticky split that returns after 100% or an exclusion gets another product's hashing back.
-    pub(crate) fn recall_hashing(&self, flag: &Key, definition: &mut Flag) {
+    pub(crate) fn earlier_recall_hashing(&self, flag: &Key, definition: &mut Flag) {
         let Some((present, earlier)) = self.split_memory(flag) else {
             return;
         };
@@ -244,11 +218,6 @@ impl State {
         }
     }
 
-    /// Recalls hashing for a definition that is promoted. Its log entry is applied as it is written.
-    pub fn recall_promoted_hashing(&self, environment: &str, id: &str, definition: &mut Flag) {
-        self.recall_hashing(&crate::state::key(environment, id), definition);
-    }
-
     /// Forgets the splits of audiences that a wider split serves now. Their shares go on from that one.
     fn forget_superseded_splits(&mut self, flag: &Key) {
         let Some((present, earlier)) = self.split_memory(flag) else {
@@ -273,7 +242,7 @@ impl State {
     }
 
     /// Remembers the splits that a new definition changes or removes. Call it before the flag gets that definition.
-    pub(crate) fn remember_splits(&mut self, flag: &Key, new: &Flag) {
+    pub(crate) fn earlier_remember_splits(&mut self, flag: &Key, new: &Flag) {
         self.forget_superseded_splits(flag);
         let Some((present, earlier)) = self.split_memory(flag) else {
             return;
