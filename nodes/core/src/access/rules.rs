@@ -511,6 +511,7 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
                 ),
             ),
             ("GetAppliedFile", view(Names(&["parent"]), Flags::Left)),
+            ("PlanFile", view(Names(&["parent"]), Flags::Left)),
             ("GetChangePolicy", view(Names(&["parent"]), Any)),
             ("SetChangePolicy", rule(&[Admin], Names(&["parent"]), All)),
         ],

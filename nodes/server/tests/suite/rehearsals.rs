@@ -17,7 +17,7 @@ use crate::fixture::{Fixture, checkout};
 const READS: &[&str] = &[
     "Analyze", "Ask", "Assess", "Check", "Get", "List", "Tail", "Export", "Explain", "Evaluate",
     "Replay", "Verify", "Report", "Stream", "Test", "Watch", "Search", "Find", "Design",
-    "Generate", "Query", "Hash", "Flush", "Prepare", "Resolve",
+    "Generate", "Query", "Hash", "Flush", "Prepare", "Resolve", "Plan",
 ];
 /// A replacing load is identified by its own id. Its beginning changes nothing, and so serves as the dry run.
 const REPLACING: &[&str] = &["BeginReplacement", "CommitReplacement"];

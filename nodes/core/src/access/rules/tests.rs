@@ -111,6 +111,7 @@ fn what_changes_anything_takes_more_than_view() {
             "Explain",
             "Replay",
             "Preview",
+            "Plan",
             "Analyze",
             "Check",
             "Ask",
