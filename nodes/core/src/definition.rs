@@ -1,16 +1,13 @@
 //! The part of each resource that its author writes, without the fields that the server fills in.
 
-use featureops_evaluation::lint::covers;
 use featureops_proto::internal::flag as fields;
-use featureops_proto::internal::targeting::new_rule_id;
 use featureops_proto::v1::{
-    BackupRecord, ChangeRequest, Condition, Environment, Experiment, Flag, Guard, Holdout, Layer,
-    Metric, Rule, ScheduledChange, Segment, Token, ask_step, rule,
+    BackupRecord, ChangeRequest, Environment, Experiment, Flag, Guard, Holdout, Layer, Metric,
+    Rule, Segment, Token, ask_step,
 };
-use featureops_text::three_way::{self, Merged, Sides};
 use tonic::Status;
 
-use crate::{rebase, refusal};
+use crate::refusal;
 
 /// What a person defines of a flag; all that the log adds is left out.
 pub fn flag(mut flag: Flag) -> Flag {
@@ -37,8 +34,17 @@ pub fn clear_maps(rules: &mut [Rule]) {
 /// # Errors
 /// A path is no field that can be written.
 pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, Status> {
+    check_paths(paths)?;
+    for path in paths {
+        fields::copy(&mut held, &written, path);
+    }
+    Ok(held)
+}
+
+/// Refuses a path of an update mask that is no field of a flag that can be written.
+pub(crate) fn check_paths(paths: &[String]) -> Result<(), Status> {
     for (index, path) in paths.iter().enumerate() {
-        if !fields::copy(&mut held, &written, path) {
+        if fields::FIELDS.iter().all(|(name, _)| name != path) {
             let known: Vec<&str> = fields::FIELDS.iter().map(|(name, _)| *name).collect();
             let problem = format!(
                 "is not a field that can be written; known: {}, or * for all",
@@ -51,286 +57,7 @@ pub fn merge(mut held: Flag, written: Flag, paths: &[String]) -> Result<Flag, St
             ));
         }
     }
-    Ok(held)
-}
-
-/// Completes a write of some fields, so that the parts of `held` that it does not name keep their meaning.
-pub fn keep_meaning(flag: &mut Flag, held: &Flag, paths: &[String]) {
-    if paths.iter().all(|path| path != "disabled_serves_safe") {
-        keep_off(flag, held);
-    }
-    follow_default(flag, held);
-}
-
-/// Completes a whole definition in the same way.
-pub fn keep_meaning_of_whole(flag: &mut Flag, held: &Flag) {
-    // A file may lack the field, and writing the same definition again must change nothing.
-    flag.disabled_serves_off |= needs_serves_off(flag, held);
-    follow_default(flag, held);
-}
-
-/// Whether a flag that stays off would give everyone its safe variant in place of the variant that means off.
-#[must_use]
-pub fn needs_serves_off(flag: &Flag, held: &Flag) -> bool {
-    !flag.disabled_serves_off
-        && stays_off(flag, held)
-        && flag.safe_variant.as_ref() != fields::off_variant(flag)
-}
-
-/// The rule for the users outside an experiment's audience stands in for the default, so it follows a new one.
-pub(crate) fn follow_default(flag: &mut Flag, held: &Flag) {
-    let (Some(allocation), Some(old), Some(new)) = (
-        &held.allocation,
-        &held.default_variant,
-        &flag.default_variant,
-    ) else {
-        return;
-    };
-    let id = format!("outside-{}", allocation.experiment_number);
-    let old_serve = Some(rule::Serve::Variant(old.clone()));
-    for outside in &mut flag.rules {
-        if outside.id == id && outside.serve == old_serve {
-            outside.serve = Some(rule::Serve::Variant(new.clone()));
-        }
-    }
-}
-
-/// Whether both definitions are off, and `held` serves the variant that means off in `flag`.
-fn stays_off(flag: &Flag, held: &Flag) -> bool {
-    let is_off = |definition: &Flag| definition.disabled && definition.disabled_serves_safe;
-    let served = if held.disabled_serves_off {
-        fields::off_variant(held)
-    } else {
-        held.safe_variant.as_ref()
-    };
-    is_off(held)
-        && is_off(flag)
-        && flag.safe_variant.is_some()
-        && served.is_some()
-        && served == fields::off_variant(flag)
-}
-
-/// A flag that is off keeps serving the variant that means off when it gets another safe variant.
-fn keep_off(flag: &mut Flag, held: &Flag) {
-    if stays_off(flag, held)
-        && flag.disabled_serves_off == held.disabled_serves_off
-        && flag.safe_variant != held.safe_variant
-    {
-        flag.disabled_serves_off = flag.safe_variant.as_ref() != fields::off_variant(flag);
-    }
-}
-
-/// The flag as the change leaves it: its edit of the flag as it stands, or its whole definition. The change wins a conflict over
-/// one item.
-///
-/// # Errors
-/// A path of the mask is no field that can be written, or the rules cannot be merged.
-pub fn changed(held: Flag, change: &ScheduledChange) -> Result<Flag, Status> {
-    let merged = merged(&held, change)?;
-    rebase::let_edit_win(merged.conflicts).map_err(Status::failed_precondition)?;
-    Ok(keep_buckets(flag(merged.value), &held))
-}
-
-/// `held` with a change, and the conflicts between the two.
-pub(crate) fn merged(held: &Flag, change: &ScheduledChange) -> Result<Merged<Flag>, Status> {
-    let mut written = Flag {
-        name: held.name.clone(),
-        ..change.flag.clone().unwrap_or_default()
-    };
-    let paths = rebase::named_paths(change.update_mask.as_ref());
-
-    if let Some(base) = &change.base {
-        // A base without a name holds only the rules.
-        if let Some(paths) = paths
-            && !base.name.is_empty()
-        {
-            let sides = Sides {
-                base,
-                edited: &written,
-                current: held,
-            };
-            return Ok(three_way::flag(sides, paths));
-        }
-        written.rules = rebase::rules(&base.rules, &written.rules, &held.rules)
-            .map_err(Status::failed_precondition)?;
-    }
-
-    let value = match paths {
-        Some(paths) => merge(held.clone(), written, paths)?,
-        None => written,
-    };
-    Ok(Merged {
-        value,
-        conflicts: Vec::new(),
-    })
-}
-
-/// Whether `wide` is `narrow` with looser conditions, such as one more country in its list.
-pub(crate) fn widens(wide: &[Condition], narrow: &[Condition]) -> bool {
-    wide.len() == narrow.len() && covers(wide, narrow)
-}
-
-/// Gives a new number to a split that would inherit the hashing of a rule for other users, while another split serves its own.
-fn renumber_strangers(flag: &mut Flag, held: &Flag) {
-    let mut taken = [flag.rules.as_slice(), held.rules.as_slice()].concat();
-    for rule in &mut flag.rules {
-        let namesake = held.rules.iter().find(|known| {
-            let both = [known.conditions.as_slice(), rule.conditions.as_slice()].concat();
-            known.id == rule.id && featureops_evaluation::lint::contradiction(&both).is_some()
-        });
-        let serving = held
-            .rules
-            .iter()
-            .find(|known| covers(&known.conditions, &rule.conditions));
-
-        let is_stranger = match (
-            &rule.serve,
-            namesake.and_then(|known| known.serve.as_ref()),
-            serving.and_then(|known| known.serve.as_ref()),
-        ) {
-            (
-                Some(rule::Serve::Split(new)),
-                Some(rule::Serve::Split(others)),
-                Some(rule::Serve::Split(earlier_split)),
-            ) => {
-                new.hashing.is_none()
-                    && new.attribute.is_empty()
-                    && others.hashing != earlier_split.hashing
-            }
-            _ => false,
-        };
-        if is_stranger && rule.id.starts_with("rule-") {
-            rule.id = new_rule_id(&taken, 0);
-            taken.push(rule.clone());
-        }
-    }
-}
-
-/// The splits with another product's hashing whose audiences have no rule in `flag`.
-fn dropped_imports<'a>(flag: &Flag, held: &'a Flag) -> Vec<&'a Rule> {
-    let is_dropped = |known: &&Rule| {
-        matches!(&known.serve, Some(rule::Serve::Split(split)) if split.hashing.is_some())
-            && flag
-                .rules
-                .iter()
-                .all(|rule| rule.conditions != known.conditions)
-    };
-    held.rules.iter().filter(is_dropped).collect()
-}
-
-/// Starts each new sticky split from the buckets of the split that served its users so far, so that neither another id nor a
-/// narrower audience takes a variant from them.
-#[must_use]
-pub fn keep_buckets(mut flag: Flag, held: &Flag) -> Flag {
-    let is_hashed = |known: &Rule| matches!(&known.serve, Some(rule::Serve::Split(split)) if split.hashing.is_some());
-
-    // Rules on a command line are numbered by their place. One that takes an imported split's place takes its id too.
-    for at in 0..flag.rules.len() {
-        let is_same = |known: &&Rule| {
-            flag.rules.get(at).is_some_and(|rule| {
-                rule.conditions == known.conditions
-                    && matches!(rule.serve, Some(rule::Serve::Split(_)))
-            })
-        };
-
-        let donor = held
-            .rules
-            .iter()
-            .filter(|known| is_hashed(known))
-            .find(is_same);
-
-        let id = donor
-            .map(|known| known.id.clone())
-            .filter(|id| flag.rules.iter().all(|rule| rule.id != *id));
-        flag.rules
-            .get_mut(at)
-            .zip(id)
-            .into_iter()
-            .for_each(|(rule, id)| rule.id = id);
-    }
-
-    let splits = || {
-        held.rules
-            .iter()
-            .filter(|known| matches!(known.serve, Some(rule::Serve::Split(_))))
-    };
-
-    // A split that has moved to another split's place would get that one's buckets or hashing with its id.
-    let has_hashing = held.rules.iter().any(is_hashed);
-    for at in 0..flag.rules.len() {
-        let inherits = |rule: &&Rule| match &rule.serve {
-            Some(rule::Serve::Split(split)) => {
-                split.sticky || has_hashing && split.hashing.is_none()
-            }
-            _ => false,
-        };
-        let Some(Rule { id, conditions, .. }) = flag.rules.get(at).filter(inherits).cloned() else {
-            continue;
-        };
-
-        let has_moved = splits().any(|known| known.id == id && known.conditions != conditions);
-        let is_free = |known: &Rule| {
-            !flag
-                .rules
-                .iter()
-                .any(|rule| rule.id == known.id && rule.conditions == conditions)
-        };
-
-        let donor =
-            splits().find(|known| has_moved && known.conditions == conditions && is_free(known));
-        if let Some(donor) = donor {
-            flag.rules
-                .iter_mut()
-                .filter(|rule| rule.id == donor.id)
-                .for_each(|rule| rule.id.clone_from(&id));
-
-            flag.rules
-                .get_mut(at)
-                .into_iter()
-                .for_each(|rule| rule.id.clone_from(&donor.id));
-        }
-    }
-
-    renumber_strangers(&mut flag, held);
-    let dropped = dropped_imports(&flag, held);
-    for rule in flag
-        .rules
-        .iter_mut()
-        .filter(|rule| splits().all(|known| known.id != rule.id))
-    {
-        let covers = |known: &&Rule| covers(&known.conditions, &rule.conditions);
-        let serving = held.rules.iter().find(covers);
-        let narrower = dropped
-            .iter()
-            .copied()
-            .find(|known| widens(&rule.conditions, &known.conditions));
-        let Some(donor) = serving
-            .filter(|known| matches!(known.serve, Some(rule::Serve::Split(_))))
-            .or(narrower)
-        else {
-            continue;
-        };
-        let before = Flag {
-            rules: vec![Rule {
-                id: rule.id.clone(),
-                ..donor.clone()
-            }],
-            ..Flag::default()
-        };
-
-        let mut after = Flag {
-            rules: vec![rule.clone()],
-            ..Flag::default()
-        };
-
-        if featureops_state::settle_sticky_splits(&mut after, Some(&before)).is_ok() {
-            // The state machine does not see that `age >= 18` covers `age >= 21`, so it cannot lend the donor's order.
-            featureops_state::nest_shares(&mut after, &before, &[], 0);
-            rule.serve = after.rules.pop().and_then(|settled| settled.serve);
-        }
-    }
-
-    flag
+    Ok(())
 }
 
 /// Without the output fields.

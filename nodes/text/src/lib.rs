@@ -1,6 +1,7 @@
 //! Parses and formats what people type and read: rules, durations, numbers and JSON values.
 
 pub mod check;
+pub mod conflict;
 pub mod draft;
 pub mod format;
 pub mod internal;
@@ -12,7 +13,6 @@ pub mod rule;
 pub mod secret;
 pub mod span;
 pub mod stored;
-pub mod three_way;
 pub mod title;
 pub mod variables;
 pub mod window;

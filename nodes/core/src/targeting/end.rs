@@ -13,6 +13,7 @@ use featureops_proto::v1::{Condition, Flag, Rule};
 
 use super::exclusion::{excludes, without};
 use super::share::{ALL, is_partial, parts, same_conditions, serves};
+use crate::plan::merge::scheduled::edited_rules;
 
 /// Bounds the rules that keep an end from raising a share.
 const MAX_CAPS: usize = 64;
@@ -222,7 +223,7 @@ impl Applied<'_> {
             if path == "rules" {
                 let mut written = self.after.rules.clone();
                 clear_maps(&mut written);
-                reverted.rules = crate::rebase::rules(&written, &self.before.rules, &now.rules)?;
+                reverted.rules = edited_rules(&written, &self.before.rules, now)?;
             } else if path != "safe_variant" {
                 copy(&mut reverted, &self.before, &path);
             }

@@ -3,7 +3,9 @@
 use featureops_proto::internal::flag::off_variant;
 use featureops_proto::v1::Flag;
 use featureops_rules::{Side, exposure};
-use featureops_text::three_way::{self, Conflict, Item, Sides, kept};
+use featureops_text::conflict::{Conflict, Item, Sides, listed};
+
+use crate::plan::merge::{self, kept};
 
 /// Bounds the work, because each conflict is looked up in the flag's history. An end with more fails.
 const MAX_CONFLICTS: usize = 50;
@@ -26,7 +28,7 @@ pub fn take_back(
 ) -> Option<Ended> {
     let (rules, others): (Vec<String>, Vec<String>) =
         paths.iter().cloned().partition(|path| path == "rules");
-    let mut merged = three_way::flag(sides, &others);
+    let mut merged = merge::flag(sides, &others);
     let mut kept = Vec::new();
     if !rules.is_empty() {
         let (rules, rewritten) = kept::keep_rewritten_rules(sides);
@@ -82,7 +84,7 @@ pub fn remark(kept: &[Item], replaced: &[Item]) -> String {
     let told = parts
         .filter(|(_, items)| !items.is_empty())
         .map(|(verb, items)| {
-            let items = three_way::listed(items, ", ");
+            let items = listed(items, ", ");
             format!("the end {verb} a later change of {items}")
         });
     Vec::from_iter(told).join("; ")

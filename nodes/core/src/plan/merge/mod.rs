@@ -1,101 +1,32 @@
 //! Three-way merges: carries an edit over to a definition that others have changed since, without undoing what they did.
 //!
-//! Schedules, change requests, the console's forms and flags files all merge here. Lists and maps are merged item by item.
-//! Where both sides changed one item to different values, the result has the edit's value and names the conflict. The caller
-//! must then refuse the result, or show the conflict to a person.
+//! Lists and maps are merged item by item. Where both sides changed one item to different values, the result has the edit's
+//! value and names the conflict. The caller must then refuse the result, or show the conflict to a person.
+//!
+//! Other crates merge a flag through [`super::plan`].
 
-mod conflict;
-pub mod kept;
+pub(crate) mod kept;
 mod rules;
+pub(crate) mod scheduled;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::internal::flag::{copy, off_variant};
+use featureops_proto::internal::flag::copy;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Flag, Prerequisite, Segment, SegmentClause};
+use featureops_text::conflict::{Conflict, Item, Sides, keyed, set};
+use featureops_text::format::value_text;
+use featureops_text::words;
 use prost::Message as _;
 use prost_types::Struct;
 
-pub use self::conflict::{Conflict, Item, listed, refusal};
-pub use self::rules::{is_same_audience, rules};
-use crate::format::value_text;
-use crate::words;
-
-/// The three versions of a value.
-#[derive(Debug, Clone, Copy)]
-pub struct Sides<T> {
-    /// What the edit's author saw.
-    pub base: T,
-    pub edited: T,
-    /// What others have made of `base` since.
-    pub current: T,
-}
-
-impl<T> Sides<T> {
-    pub fn map<U>(self, part: impl Fn(T) -> U) -> Sides<U> {
-        Sides {
-            base: part(self.base),
-            edited: part(self.edited),
-            current: part(self.current),
-        }
-    }
-}
-
-impl<T: PartialEq> Sides<T> {
-    /// The value of the side that changed it. `None` if both did, to different values.
-    pub fn agreed(self) -> Option<T> {
-        if self.edited == self.base {
-            return Some(self.current);
-        }
-        (self.current == self.base || self.current == self.edited).then_some(self.edited)
-    }
-}
+use self::rules::{Roles, rules};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Merged<T> {
     /// It has the edit's side of each conflict.
     pub value: T,
     pub conflicts: Vec<Conflict>,
-}
-
-/// Merges a list whose items have keys. `settle` decides an item that both sides changed. New items come last.
-fn keyed<K: Ord, T: Clone + PartialEq>(
-    sides: Sides<Vec<(K, T)>>,
-    mut settle: impl FnMut(&K, Sides<Option<&T>>) -> Option<T>,
-) -> Vec<T> {
-    let lists = Sides {
-        base: &sides.base,
-        edited: &sides.edited,
-        current: &sides.current,
-    };
-    if let Some(list) = lists.agreed() {
-        return list.iter().map(|(_, item)| item.clone()).collect();
-    }
-
-    let by_key = lists.map(|list| BTreeMap::from_iter(list.iter().map(|(key, item)| (key, item))));
-    let mut seen = BTreeSet::new();
-    let mut merged = Vec::new();
-    for (key, _) in lists.current.iter().chain(lists.edited) {
-        if !seen.insert(key) {
-            continue;
-        }
-        let versions = Sides {
-            base: by_key.base.get(key).copied(),
-            edited: by_key.edited.get(key).copied(),
-            current: by_key.current.get(key).copied(),
-        };
-        merged.extend(match versions.agreed() {
-            Some(item) => item.cloned(),
-            None => settle(key, versions),
-        });
-    }
-    merged
-}
-
-/// Merges a list of plain items, such as tags. It has no conflicts.
-pub fn set<T: Clone + PartialEq, K: Ord>(sides: Sides<&[T]>, key: impl Fn(&T) -> K) -> Vec<T> {
-    let entries = sides.map(|list| list.iter().map(|item| (key(item), item.clone())).collect());
-    keyed(entries, |_, versions| versions.edited.cloned())
 }
 
 /// Merges a list of items with names. `describe` words the value that another person gave an item.
@@ -160,6 +91,7 @@ fn field_text(flag: &Flag, path: &str) -> String {
         "type" => flag.r#type().as_str_name().to_owned(),
         "default_variant" => flag.default_variant().to_owned(),
         "safe_variant" => flag.safe_variant().to_owned(),
+        "off_variant" => flag.off_variant().to_owned(),
         "description" => flag.description.clone(),
         "display_name" => flag.display_name.clone(),
         "owner" => flag.owner.clone(),
@@ -194,7 +126,7 @@ fn writes_field(sides: Sides<&Flag>, path: &str, conflicts: &mut Vec<Conflict>) 
 
 /// The current flag with the edit of the fields at `paths`. The base and the edit need only those fields.
 #[must_use]
-pub fn flag(sides: Sides<&Flag>, paths: &[String]) -> Merged<Flag> {
+pub(crate) fn flag(sides: Sides<&Flag>, paths: &[String]) -> Merged<Flag> {
     let mut value = sides.current.clone();
     let mut conflicts = Vec::new();
     for path in paths {
@@ -211,8 +143,8 @@ pub fn flag(sides: Sides<&Flag>, paths: &[String]) -> Merged<Flag> {
                 value.forced = map(overrides, Item::Override, String::clone, &mut conflicts);
             }
             "rules" => {
-                let off = off_variant(sides.current).map(String::as_str);
-                let merged = rules(sides.map(|flag| flag.rules.as_slice()), off);
+                let lists = sides.map(|flag| flag.rules.as_slice());
+                let merged = rules(lists, Roles::of(sides.current));
                 value.rules = merged.value;
                 conflicts.extend(merged.conflicts);
             }
@@ -330,8 +262,9 @@ pub fn segment(sides: Sides<&Segment>) -> Merged<Segment> {
 
 #[cfg(test)]
 mod tests {
+    use featureops_text::rule::parse_clause;
+
     use super::*;
-    use crate::rule::parse_clause;
 
     fn with_overrides(values: [Option<&str>; 2]) -> Flag {
         let users = ["ann", "bo"].into_iter().zip(values);

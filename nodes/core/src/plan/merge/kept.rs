@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::internal::flag::{copy, off_variant};
+use featureops_proto::internal::flag::copy;
 use featureops_proto::v1::{Flag, Rule};
+use featureops_text::conflict::{Conflict, Item, Sides};
+use featureops_text::words;
 
-use super::{Conflict, Item, Merged, Sides};
-use crate::words;
+use super::Merged;
+use super::rules::{Roles, rules};
 
 /// A rule, by its audience.
 #[must_use]
@@ -69,7 +71,6 @@ fn leave_out<'a>(edited: &mut Vec<Rule>, base: &'a [Rule], id: &str) -> Option<&
 /// If the conflict is not about single rules, as with their order, all current rules stay.
 #[must_use]
 pub fn keep_rewritten_rules(sides: Sides<&Flag>) -> (Merged<Vec<Rule>>, Vec<Item>) {
-    let off = off_variant(sides.current).map(String::as_str);
     let mut edited = sides.edited.rules.clone();
     let mut kept = Vec::new();
 
@@ -79,7 +80,7 @@ pub fn keep_rewritten_rules(sides: Sides<&Flag>) -> (Merged<Vec<Rule>>, Vec<Item
             edited: edited.as_slice(),
             current: sides.current.rules.as_slice(),
         };
-        let merged = super::rules(lists, off);
+        let merged = rules(lists, Roles::of(sides.current));
         let id = match merged.conflicts.first() {
             None | Some(Conflict::Changed { .. }) => return (merged, kept),
             Some(Conflict::RulesReordered) => break,

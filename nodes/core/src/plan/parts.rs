@@ -9,10 +9,11 @@ use featureops_proto::internal::flag::{
     FIELDS, clear_maps, copy, definition, differing, off_variant,
 };
 use featureops_proto::v1::{Environment, Flag, Rule};
-use featureops_text::three_way::{self, Merged, Sides};
+use featureops_text::conflict::Sides;
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::merge::{self, Merged};
 use crate::targeting::exclusion::excludes;
 use crate::targeting::share::is_partial;
 
@@ -36,13 +37,72 @@ pub enum Changed {
     Both,
 }
 
-/// `base` has the digests of the file and of the live part at the last merge.
+/// `said` and `here` are the digests of the file and of the live part at the last merge.
 #[must_use]
 pub fn changed(said: u64, here: u64, file: u64, live: u64) -> Changed {
     match (file == said, live == here) {
         (_, true) => Changed::File,
         (true, false) => Changed::Here,
         (false, false) => Changed::Both,
+    }
+}
+
+/// What is known of a flag from the last time that its file was taken in. A missing digest reads as 0.
+pub struct Applied<'a> {
+    /// The digests of what the file said then.
+    pub said: &'a Digests,
+    /// The digests of what the flag had then.
+    pub here: &'a Digests,
+    /// What the file said then, if that was kept. Without it, two edits of one part cannot be merged.
+    pub flag: Option<&'a Flag>,
+}
+
+/// What has become of one part of a flag.
+pub struct Part {
+    pub changed: Changed,
+    /// The live flag with the file's edit of this part, if both have changed it and it can be merged item by item.
+    pub merged: Option<Merged<Flag>>,
+}
+
+/// Says who has changed a part in which the file and the live flag differ, and merges the two edits if both have.
+/// Targeting that serves every user alike on both sides counts as changed by the file alone.
+#[must_use]
+pub fn compare(
+    part: &str,
+    base: &Applied<'_>,
+    file: (&Flag, &Digests),
+    live: (&Flag, &Digests),
+) -> Part {
+    let (edited, file_digests) = file;
+    let (current, live_digests) = live;
+    let of = |all: &Digests| all.get(part).copied().unwrap_or(0);
+    let said = of(base.said);
+    let unmerged = |changed| Part {
+        changed,
+        merged: None,
+    };
+
+    let side = changed(said, of(base.here), of(file_digests), of(live_digests));
+    if side != Changed::Both {
+        return unmerged(side);
+    }
+    if part == TARGETING && serve_alike(edited, current) && !lacks_exclusion(edited, current) {
+        return unmerged(Changed::File);
+    }
+
+    // The kept flag can be of another time than a part's digest, as when that part had to wait for a rollout.
+    let is_base = |flag: &&Flag| LIST_PARTS.contains(&part) && of(&digests(flag)) == said;
+    let merged = base.flag.filter(is_base).and_then(|base| {
+        let sides = Sides {
+            base,
+            edited,
+            current,
+        };
+        merged_part(sides, part)
+    });
+    Part {
+        changed: Changed::Both,
+        merged,
     }
 }
 
@@ -96,11 +156,10 @@ fn serves_rest_as_meant(sides: Sides<&Flag>, merged: &Flag) -> bool {
 
 /// The live flag with the file's edit of one part. `None` if the result would not compile, as when the file removes a variant
 /// that a new rule serves, or if the two edits disagree about the users whom no rule names.
-#[must_use]
-pub fn merged_part(sides: Sides<&Flag>, part: &str) -> Option<Merged<Flag>> {
+fn merged_part(sides: Sides<&Flag>, part: &str) -> Option<Merged<Flag>> {
     let mut paths = differing(sides.base, sides.edited);
     paths.retain(|path| part_of(path) == part);
-    let merged = three_way::flag(sides, &paths);
+    let merged = merge::flag(sides, &paths);
 
     let mut targeting = Flag {
         name: sides.current.name.clone(),
@@ -122,8 +181,8 @@ pub fn digests(flag: &Flag) -> Digests {
         clear_maps(&mut part.rules);
         part.disabled_serves_safe &= part.disabled;
         part.disabled_serves_off &= part.disabled_serves_safe;
-        // A base from before display names has no digest of one, and a missing digest reads as 0.
-        if name == "display_name" && part.display_name.is_empty() {
+        // A base from before these fields has no digest of them, and a missing digest reads as 0.
+        if matches!(name, "display_name" | "off_variant") && part == Flag::default() {
             return (name.to_owned(), 0);
         }
         (name.to_owned(), xxh3_64(&part.encode_to_vec()))
@@ -159,8 +218,7 @@ pub fn keep_safe_value(flag: &mut Flag, live: &Flag) -> bool {
 }
 
 /// Whether `live` excludes an audience that the file does not. That matters once more users get the flag, even if it does not yet.
-#[must_use]
-pub fn lacks_exclusion(file: &Flag, live: &Flag) -> bool {
+fn lacks_exclusion(file: &Flag, live: &Flag) -> bool {
     let mut exclusions = live.rules.iter().filter(|rule| excludes(live, rule));
     exclusions.any(|exclusion| {
         let mut rules = file.rules.iter();
@@ -169,8 +227,7 @@ pub fn lacks_exclusion(file: &Flag, live: &Flag) -> bool {
 }
 
 /// Whether two definitions give every user the same variant, however their rules are written.
-#[must_use]
-pub fn serve_alike(one: &Flag, other: &Flag) -> bool {
+fn serve_alike(one: &Flag, other: &Flag) -> bool {
     let [one, other] = [one, other].map(|flag| Flag {
         disabled: false,
         ..definition(flag)

@@ -2,19 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_evaluation::lint;
-use featureops_proto::internal::flag::clear_maps;
-use featureops_proto::v1::Rule;
+use featureops_proto::internal::flag::{clear_maps, off_variant};
 use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Flag, Rule};
+use featureops_text::conflict::{Conflict, Sides, is_same_audience};
+use featureops_text::rule::describe_rule_in_percent;
 
-use super::{Conflict, Merged, Sides};
+use super::Merged;
 
-/// Whether two rules match the same users, however their conditions are written.
-#[must_use]
-pub fn is_same_audience(one: &Rule, other: &Rule) -> bool {
-    one.conditions == other.conditions
-        || lint::covers(&one.conditions, &other.conditions)
-            && lint::covers(&other.conditions, &one.conditions)
+/// What the current flag says about its rules. It decides where a new rule goes.
+#[derive(Clone, Copy)]
+pub(super) struct Roles<'a> {
+    /// The variant that an exclusion serves.
+    pub off: Option<&'a str>,
+    /// The ids of the rules that keep users outside an experiment's audience, with the experiments' numbers.
+    pub audience_rules: &'a BTreeMap<String, u32>,
+}
+
+impl<'a> Roles<'a> {
+    pub fn of(current: &'a Flag) -> Self {
+        Self {
+            off: off_variant(current).map(String::as_str),
+            audience_rules: &current.audience_rules,
+        }
+    }
 }
 
 fn find<'a>(rules: &'a [Rule], id: &str) -> Option<&'a Rule> {
@@ -105,10 +116,10 @@ fn with_current_ids(sides: Sides<&[Rule]>) -> Result<Sides<Vec<Rule>>, Conflict>
     })
 }
 
-/// The current rules with the difference between the base and the edit. `off` is the variant that an exclusion serves.
+/// The current rules with the difference between the base and the edit.
 /// After a conflict that is not about one rule, the result has only the edit's rules.
 #[must_use]
-pub fn rules(sides: Sides<&[Rule]>, off: Option<&str>) -> Merged<Vec<Rule>> {
+pub(super) fn rules(sides: Sides<&[Rule]>, roles: Roles<'_>) -> Merged<Vec<Rule>> {
     let plain = sides.map(|rules| {
         let mut rules = rules.to_vec();
         clear_maps(&mut rules);
@@ -128,7 +139,7 @@ pub fn rules(sides: Sides<&[Rule]>, off: Option<&str>) -> Merged<Vec<Rule>> {
         current: &plain.current,
     };
     with_current_ids(aligned)
-        .and_then(|renamed| combined(renamed, off))
+        .and_then(|renamed| combined(renamed, roles))
         .unwrap_or_else(|conflict| only_edited(vec![conflict]))
 }
 
@@ -136,7 +147,7 @@ pub fn rules(sides: Sides<&[Rule]>, off: Option<&str>) -> Merged<Vec<Rule>> {
 fn changed(current: &Rule) -> Conflict {
     let now = match &current.serve {
         Some(Serve::Variant(variant)) => variant.clone(),
-        _ => crate::rule::describe_rule_in_percent(&Rule {
+        _ => describe_rule_in_percent(&Rule {
             serve: current.serve.clone(),
             ..Rule::default()
         }),
@@ -180,7 +191,7 @@ fn edit_rule(current: &mut Rule, base: Option<&Rule>, edited: &Rule) -> bool {
 }
 
 /// All three sides use the current ids.
-fn combined(sides: Sides<Vec<Rule>>, off: Option<&str>) -> Result<Merged<Vec<Rule>>, Conflict> {
+fn combined(sides: Sides<Vec<Rule>>, roles: Roles<'_>) -> Result<Merged<Vec<Rule>>, Conflict> {
     let Sides {
         base,
         edited,
@@ -230,8 +241,8 @@ fn combined(sides: Sides<Vec<Rule>>, off: Option<&str>) -> Result<Merged<Vec<Rul
             None if before.is_some() => return Err(Conflict::RuleRemoved(rule.id.clone())),
             None => {
                 let (preceding, following) = edited.split_at(at);
-                let mut place = place_before(&merged, rule, following, &base);
-                if is_exclusion(rule, off) {
+                let mut place = place_before(&merged, rule, following, &base, roles);
+                if is_exclusion(rule, roles.off) {
                     place = place.min(place_after(&merged, preceding));
                 }
                 let id = free_id(&rule.id, |id| find(&merged, id).is_some());
@@ -259,12 +270,18 @@ fn place_after(merged: &[Rule], preceding: &[Rule]) -> usize {
 }
 
 /// After what others have added, but before the rules that follow it in the edit and any that would take its users.
-fn place_before(merged: &[Rule], rule: &Rule, following: &[Rule], base: &[Rule]) -> usize {
+fn place_before(
+    merged: &[Rule],
+    rule: &Rule,
+    following: &[Rule],
+    base: &[Rule],
+    roles: Roles<'_>,
+) -> usize {
     let follows =
         |other: &Rule| find(following, &other.id).is_some() && find(base, &other.id).is_some();
     let is_last = |other: &Rule| {
         !rule.conditions.is_empty()
-            && (other.conditions.is_empty() || other.id.starts_with("outside-"))
+            && (other.conditions.is_empty() || roles.audience_rules.contains_key(&other.id))
     };
     merged
         .iter()
@@ -274,8 +291,9 @@ fn place_before(merged: &[Rule], rule: &Rule, following: &[Rule], base: &[Rule])
 
 #[cfg(test)]
 mod tests {
+    use featureops_text::rule::parse_rule;
+
     use super::*;
-    use crate::rule::parse_rule;
 
     fn list(text: &str) -> Vec<Rule> {
         text.split_terminator("; ")
@@ -289,7 +307,18 @@ mod tests {
             edited: &list(edited),
             current: &list(current),
         };
-        rules(sides, Some("off"))
+        let roles = Roles {
+            off: Some("off"),
+            audience_rules: &BTreeMap::from([("others".to_owned(), 7)]),
+        };
+        rules(sides, roles)
+    }
+
+    #[test]
+    fn a_new_rule_comes_before_the_rule_of_an_experiments_audience() {
+        let result = merged("", "a: x = 1 -> on", "b: y = 1 -> on; others: z = 1 -> off");
+        let expected = "b: y = 1 -> on; a: x = 1 -> on; others: z = 1 -> off";
+        assert_eq!(result.value, list(expected));
     }
 
     #[test]

@@ -1,9 +1,91 @@
-//! What two edits disagree about, and how that is worded.
+//! The sides of two edits of one thing, what they disagree about, and how that is worded.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Display, Formatter};
+
+use featureops_evaluation::lint;
+use featureops_proto::v1::Rule;
 
 /// How many items a sentence names.
 const MAX_NAMED: usize = 5;
+
+/// The three versions of a value.
+#[derive(Debug, Clone, Copy)]
+pub struct Sides<T> {
+    /// What the edit's author saw.
+    pub base: T,
+    pub edited: T,
+    /// What others have made of `base` since.
+    pub current: T,
+}
+
+impl<T> Sides<T> {
+    pub fn map<U>(self, part: impl Fn(T) -> U) -> Sides<U> {
+        Sides {
+            base: part(self.base),
+            edited: part(self.edited),
+            current: part(self.current),
+        }
+    }
+}
+
+impl<T: PartialEq> Sides<T> {
+    /// The value of the side that changed it. `None` if both did, to different values.
+    pub fn agreed(self) -> Option<T> {
+        if self.edited == self.base {
+            return Some(self.current);
+        }
+        (self.current == self.base || self.current == self.edited).then_some(self.edited)
+    }
+}
+
+/// Merges a list whose items have keys. `settle` decides an item that both sides changed. New items come last.
+pub fn keyed<K: Ord, T: Clone + PartialEq>(
+    sides: Sides<Vec<(K, T)>>,
+    mut settle: impl FnMut(&K, Sides<Option<&T>>) -> Option<T>,
+) -> Vec<T> {
+    let lists = Sides {
+        base: &sides.base,
+        edited: &sides.edited,
+        current: &sides.current,
+    };
+    if let Some(list) = lists.agreed() {
+        return list.iter().map(|(_, item)| item.clone()).collect();
+    }
+
+    let by_key = lists.map(|list| BTreeMap::from_iter(list.iter().map(|(key, item)| (key, item))));
+    let mut seen = BTreeSet::new();
+    let mut merged = Vec::new();
+    for (key, _) in lists.current.iter().chain(lists.edited) {
+        if !seen.insert(key) {
+            continue;
+        }
+        let versions = Sides {
+            base: by_key.base.get(key).copied(),
+            edited: by_key.edited.get(key).copied(),
+            current: by_key.current.get(key).copied(),
+        };
+        merged.extend(match versions.agreed() {
+            Some(item) => item.cloned(),
+            None => settle(key, versions),
+        });
+    }
+    merged
+}
+
+/// Merges a list of plain items, such as tags. It has no conflicts.
+pub fn set<T: Clone + PartialEq, K: Ord>(sides: Sides<&[T]>, key: impl Fn(&T) -> K) -> Vec<T> {
+    let entries = sides.map(|list| list.iter().map(|item| (key(item), item.clone())).collect());
+    keyed(entries, |_, versions| versions.edited.cloned())
+}
+
+/// Whether two rules match the same users, however their conditions are written.
+#[must_use]
+pub fn is_same_audience(one: &Rule, other: &Rule) -> bool {
+    one.conditions == other.conditions
+        || lint::covers(&one.conditions, &other.conditions)
+            && lint::covers(&other.conditions, &one.conditions)
+}
 
 /// A part of a definition that is merged as one.
 #[derive(Debug, Clone, PartialEq, Eq)]
