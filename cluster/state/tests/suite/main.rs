@@ -25,6 +25,7 @@ mod caps;
 mod client_hashes;
 mod closing;
 mod connectors;
+mod conversion;
 mod covariates;
 mod driver;
 mod environments;

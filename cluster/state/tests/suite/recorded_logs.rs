@@ -2,14 +2,16 @@
 //!
 //! `tests/logs/README.md` describes the files.
 
+use std::collections::BTreeMap;
 use std::io::Read as _;
 use std::path::PathBuf;
 
 use featureops_proto::log::{self, MemberLevel, entry};
-use featureops_state::{FEATURE_LEVEL, State};
+use featureops_state::{FEATURE_LEVEL, ROLLING_LEVEL, State};
 use flate2::read::GzDecoder;
 use prost::Message as _;
 
+use crate::conversion::{assert_next_shares_alike, assert_serves_alike, copy_of};
 use crate::driver::{done, system};
 
 /// A digest is compared after each of this many parts of a log.
@@ -76,6 +78,7 @@ fn raise(state: &mut State) {
     assert!(done(reply.unwrap()).took_effect);
 }
 
+/// The flags' records, without what the raise converts.
 fn flags(state: &State) -> Vec<log::FlagRecord> {
     let environments = state.environments_after("", usize::MAX);
     let records = environments
@@ -84,6 +87,9 @@ fn flags(state: &State) -> Vec<log::FlagRecord> {
     records
         .map(|record| log::FlagRecord {
             rollout: None,
+            earlier_splits: Vec::new(),
+            draws: None,
+            audience_rules: BTreeMap::new(),
             ..record.clone()
         })
         .collect()
@@ -111,10 +117,13 @@ fn each_log_replays_to_the_released_digests_and_is_raised_without_changing_a_fla
         digests.push(replay(&mut restarted, tail));
         assert_eq!(digests.join(" "), released, "{name}");
 
-        let before = flags(&state);
+        let mut unraised = copy_of(&state);
         raise(&mut state);
-        assert_eq!(flags(&state), before, "{name}");
-        let reopened = State::from_sections(&state.sections()).unwrap();
-        assert_eq!(reopened.digest(), state.digest(), "{name}");
+        assert_eq!(flags(&state), flags(&unraised), "{name}");
+        assert_eq!(copy_of(&state).digest(), state.digest(), "{name}");
+        assert_serves_alike(&unraised, &state, name);
+        if unraised.feature_level() == ROLLING_LEVEL {
+            assert_next_shares_alike(&mut unraised, &mut state, name);
+        }
     }
 }
