@@ -4,6 +4,8 @@ use featureops_proto::log::{CompiledAgainst, Entry, OwnerStamp, entry};
 use featureops_proto::v1::Principal;
 use prost::Message as _;
 
+use crate::flags::carried::clear_audience_rules;
+
 /// Maximum entry size, with ample room for one coalesced batch of events or one flag definition.
 pub const MAX_ENTRY_BYTES: usize = 8 << 20;
 /// Longest request id, in bytes.
@@ -51,7 +53,8 @@ impl Command {
         }
         let entry =
             Entry::decode(bytes).map_err(|error| DecodeError::Malformed(error.to_string()))?;
-        let kind = entry.command.ok_or(DecodeError::UnknownCommand)?;
+        let mut kind = entry.command.ok_or(DecodeError::UnknownCommand)?;
+        clear_audience_rules(&mut kind);
         Ok(Self {
             principal: entry.principal.unwrap_or_default(),
             request_id: entry.request_id,

@@ -26,6 +26,7 @@ use prost::Message as _;
 
 use crate::State;
 use crate::experiments::campaigns::unseen_variants;
+use crate::flags::carried::names_off_variant;
 use crate::members::MAX_MEMBERS;
 use crate::replay::levels;
 use crate::store::parse_record_name;
@@ -48,6 +49,10 @@ fn has_ramp_clock(flag: &Flag) -> bool {
 
 /// Whether a command holds something that the previous release does not know, and would drop.
 fn needs_current_level(command: &C) -> bool {
+    if names_off_variant(command) {
+        return true;
+    }
+
     match command {
         C::EraseUnit(erase) => !erase.key_digests.is_empty(),
         C::CreateSchedule(create) => {
@@ -68,7 +73,9 @@ fn needs_current_level(command: &C) -> bool {
             .flat_map(|request| &request.operations)
             .any(|step| match &step.request {
                 Some(Operation::UpdateExperiment(_)) => true,
-                Some(Operation::SetFlag(set)) => set.flag.iter().any(has_ramp_clock),
+                Some(Operation::SetFlag(set)) => {
+                    set.base.is_some() || set.flag.iter().any(has_ramp_clock)
+                }
                 Some(Operation::PromoteFlags(promote)) => promote.keep_labels == Some(false),
                 _ => false,
             }),

@@ -1,6 +1,10 @@
 //! An experiment's audience, which is a last rule on its flag that keeps everyone else on the default variant.
+//!
+//! The flag's record lists those rules. Below the current level it has no such list, and a rule's id tells.
 
-use featureops_proto::log::{Refusal, SetFlag, StartExperiment};
+use std::collections::BTreeMap;
+
+use featureops_proto::log::{FlagRecord, Refusal, SetFlag, StartExperiment};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, experiment};
@@ -15,10 +19,37 @@ use crate::state::{Key, key};
 
 /// Starts the id of such a rule.
 const RULE_PREFIX: &str = "outside-";
+/// How many audience rules a flag's record lists, unless the flag has more.
+const MAX_LISTED: usize = 64;
 
 /// The id of an experiment's rule.
 pub(crate) fn rule_id(experiment: u32) -> String {
     format!("{RULE_PREFIX}{experiment}")
+}
+
+/// The rules whose id is that of an experiment's rule, with the experiment's number.
+pub(super) fn numbered_rules(flag: &Flag) -> impl Iterator<Item = (String, u32)> {
+    flag.rules.iter().filter_map(|rule| {
+        let number = rule.id.strip_prefix(RULE_PREFIX)?.parse().ok()?;
+        (number != 0 && rule.id == rule_id(number)).then(|| (rule.id.clone(), number))
+    })
+}
+
+/// Bounds the list of audience rules. Those that the flag still has stay.
+pub(super) fn forget_oldest_rules(listed: &mut BTreeMap<String, u32>, flag: Option<&Flag>) {
+    let is_present =
+        |id: &str| flag.is_some_and(|flag| flag.rules.iter().any(|rule| rule.id == id));
+    let mut gone: Vec<(u32, String)> = listed
+        .iter()
+        .filter(|(id, _)| !is_present(id))
+        .map(|(id, number)| (*number, id.clone()))
+        .collect();
+    gone.sort_unstable();
+
+    let excess = listed.len().saturating_sub(MAX_LISTED);
+    for (_, id) in gone.iter().take(excess) {
+        listed.remove(id);
+    }
 }
 
 /// Removes the last rule if `is_meant` accepts its id, and it only stands in for the default. Returns whether it did.
@@ -42,6 +73,51 @@ fn check_has_room(flag: &Flag, audience: &str) -> Result<(), Refusal> {
 }
 
 impl State {
+    /// The flag's present audience rules, as `Flag::audience_rules` has them.
+    pub(crate) fn audience_rules(&self, record: &FlagRecord) -> BTreeMap<String, u32> {
+        let definition = record.definition.iter();
+        if self.is_below_current_level() {
+            return definition.flat_map(numbered_rules).collect();
+        }
+        if record.audience_rules.is_empty() {
+            return BTreeMap::new();
+        }
+        definition
+            .flat_map(|flag| &flag.rules)
+            .filter_map(|rule| Some((rule.id.clone(), *record.audience_rules.get(&rule.id)?)))
+            .collect()
+    }
+
+    /// The id of the rule that was added for an experiment's audience, whether or not the flag still has that rule.
+    pub(crate) fn audience_rule_id(&self, record: &FlagRecord, experiment: u32) -> Option<String> {
+        if self.is_below_current_level() {
+            return Some(rule_id(experiment));
+        }
+        let mut listed = record.audience_rules.iter();
+        let (id, _) = listed.find(|(_, number)| **number == experiment)?;
+        Some(id.clone())
+    }
+
+    /// The number of the experiment for whose audience the rule with this id was added.
+    fn experiment_of_rule(&self, record: &FlagRecord, id: &str) -> Option<u32> {
+        if self.is_below_current_level() {
+            return id.strip_prefix(RULE_PREFIX)?.parse().ok();
+        }
+        record.audience_rules.get(id).copied()
+    }
+
+    fn list_audience_rule(&mut self, flag: &Key, experiment: u32) {
+        if self.is_below_current_level() {
+            return;
+        }
+        if let Some(record) = self.flag_mut(flag) {
+            record
+                .audience_rules
+                .insert(rule_id(experiment), experiment);
+            forget_oldest_rules(&mut record.audience_rules, record.definition.as_ref());
+        }
+    }
+
     /// Removes the rule of an experiment that ends without a new default. Left behind, it would exclude its users from later
     /// releases. Returns whether the flag had it.
     pub(super) fn remove_audience_rule(
@@ -61,8 +137,8 @@ impl State {
             return false;
         }
 
-        let id = rule_id(number);
-        if !remove_stand_in(&mut definition, |last| last == id) {
+        let id = live.and_then(|record| self.audience_rule_id(record, number));
+        if !remove_stand_in(&mut definition, |last| id.as_deref() == Some(last)) {
             return false;
         }
         self.define(flag, Some(definition));
@@ -79,12 +155,13 @@ impl State {
             return Ok(());
         };
         remove_stand_in(earlier, |last| {
-            last.strip_prefix(RULE_PREFIX)
-                .and_then(|number| number.parse::<u32>().ok())
+            self.experiment_of_rule(record, last)
                 .is_some_and(|number| number != record.experiment)
         });
 
-        let id = rule_id(record.experiment);
+        let Some(id) = self.audience_rule_id(record, record.experiment) else {
+            return Ok(());
+        };
         let mut present = record.definition.iter().flat_map(|held| &held.rules);
         let Some(mut rule) = present.find(|rule| rule.id == id).cloned() else {
             return Ok(());
@@ -152,8 +229,24 @@ impl State {
         ));
 
         // An earlier experiment's rule does nothing if that experiment shipped nothing.
+        let is_below_current_level = self.is_below_current_level();
+        let is_audience_rule = |id: &str| {
+            if is_below_current_level {
+                return id.starts_with(RULE_PREFIX);
+            }
+            flag.audience_rules.contains_key(id)
+        };
         flag.rules
-            .pop_if(|last| last.id.starts_with(RULE_PREFIX) && last.serve == serve);
+            .pop_if(|last| is_audience_rule(&last.id) && last.serve == serve);
+
+        let id = rule_id(draft.number);
+        if !is_below_current_level && flag.rules.iter().any(|rule| rule.id == id) {
+            let message = format!(
+                "needs a rule named {id} on the flag, which has one already; rename or remove that rule first"
+            );
+            return wrong_state("experiment.audience", &draft.audience, message);
+        }
+
         let outside = Condition {
             attribute: String::new(),
             operator: Operator::NotInSegment.into(),
@@ -162,7 +255,7 @@ impl State {
         };
 
         flag.rules.push(Rule {
-            id: format!("{RULE_PREFIX}{}", draft.number),
+            id,
             conditions: vec![outside],
             serve,
             name: String::new(),
@@ -177,10 +270,12 @@ impl State {
             etag: String::new(),
         };
 
+        let flag_key = key(environment, &draft.flag);
         self.atomically(effects, |state, effects| {
             state.set_flag(ctx, &set, effects)?;
+            state.list_audience_rule(&flag_key, draft.number);
             let started = state.start_experiment(ctx, c, effects)?;
-            state.keep_held_variants(&key(environment, &draft.flag), draft.number);
+            state.keep_held_variants(&flag_key, draft.number);
             Ok(started)
         })
     }

@@ -53,7 +53,10 @@ fn is_same(one: &Principal, other: &Principal) -> bool {
 }
 
 pub(super) fn decode(step: &change_record::Step, environment: &str) -> Result<Entry, Refusal> {
-    let entry = Entry::decode(step.entry.as_slice()).unwrap_or_default();
+    let mut entry = Entry::decode(step.entry.as_slice()).unwrap_or_default();
+    if let Some(command) = &mut entry.command {
+        crate::flags::carried::clear_audience_rules(command);
+    }
     match &entry.command {
         None | Some(C::SubmitChange(_) | C::ReviewChange(_) | C::TripFlag(_)) => {}
         Some(command) if part(&described(command).1, 1) == environment => return Ok(entry),

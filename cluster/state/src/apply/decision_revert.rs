@@ -298,11 +298,11 @@ impl State {
         }
 
         // The users outside a later experiment's audience get the default through a rule.
-        let outside = super::audience::rule_id(record.experiment);
+        let outside = self.audience_rule_id(record, record.experiment);
         let shipped = Some(Serve::Variant(ship.variant.clone()));
         let default = undone.default_variant.clone().map(Serve::Variant);
         for rule in &mut undone.rules {
-            if rule.id == outside && rule.serve == shipped && default.is_some() {
+            if outside.as_ref() == Some(&rule.id) && rule.serve == shipped && default.is_some() {
                 rule.serve.clone_from(&default);
             }
         }

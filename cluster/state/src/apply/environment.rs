@@ -510,6 +510,15 @@ fn completed(given: &Flag, present: Option<&Flag>) -> Flag {
         flag.safe_variant.clone_from(&present.safe_variant);
     }
 
+    if flag.off_variant.is_none()
+        && present
+            .off_variant
+            .iter()
+            .any(|off| flag.variants.contains_key(off))
+    {
+        flag.off_variant.clone_from(&present.off_variant);
+    }
+
     if flag.stale_after_seconds == 0 && flag.safe_variant.is_some() {
         flag.stale_after_seconds = present.stale_after_seconds;
     }

@@ -83,6 +83,7 @@ impl State {
             lost_guardrails: lost_guardrails.to_vec(),
         });
 
+        self.convert_flags();
         let experiments = self.migrate_experiments(ctx, effects);
         self.end_switched_off_phases(ctx, effects);
         let rollouts = self.migrate_rollouts(ctx, effects);

@@ -12,6 +12,7 @@ mod campaign_round;
 mod change;
 mod clock;
 mod comment;
+mod conversion;
 mod course;
 mod decision;
 mod decision_revert;

@@ -2,6 +2,7 @@
 
 pub(crate) mod audiences;
 pub(crate) mod bucket_order;
+pub(crate) mod carried;
 pub(crate) mod dependency_graph;
 pub(crate) mod display_names;
 pub(crate) mod environments;
@@ -233,6 +234,7 @@ impl State {
             crate::guards::rollouts::active(record).map(|rollout| rollout.basis_points);
         flag.rollout_undone = crate::guards::rollouts::is_undone(record);
         flag.rollout_measurement = self.rollout_measurement(record);
+        flag.audience_rules = self.audience_rules(record);
         flag.team.clone_from(&record.team);
         flag
     }

@@ -1,7 +1,7 @@
 //! Finds the keys of erased users in definitions, and makes copies without them.
 //!
 //! Unlike a segment's list, an override and a condition on `targetingKey` hold their user's key in plain text. An override is
-//! removed. In a condition, a stand-in takes the key's place. Rollouts, schedules and remembered splits recognize an audience
+//! removed. In a condition, a stand-in takes the key's place. Rollouts, schedules and draws recognize an audience
 //! by its conditions, so a key gets the same stand-in in all of them, and no two keys get the same one.
 
 use std::collections::BTreeSet;
@@ -247,6 +247,9 @@ impl Eraser<'_> {
     fn flag_record(&mut self, record: &mut FlagRecord) {
         self.flags(&mut record.definition);
         self.rules(&mut record.earlier_splits);
+        for draw in record.draws.iter_mut().flat_map(|stored| &mut stored.draws) {
+            self.rules(draw.last.as_mut_slice());
+        }
         self.rollouts(&mut record.rollout);
         self.rollouts(&mut record.past_rollouts);
         if let Some(progress) = &mut record.guard {
@@ -331,7 +334,7 @@ impl Eraser<'_> {
     /// What a refresh of the request starts from.
     fn operation(&mut self, operation: &mut Operation) {
         match operation {
-            Operation::SetFlag(set) => self.flags(&mut set.flag),
+            Operation::SetFlag(set) => self.flags(set.flag.iter_mut().chain(&mut set.base)),
             Operation::EditFlag(request) => self.edit(request),
             Operation::CreateSchedule(create) => self.schedules(&mut create.schedule),
             Operation::StartRollout(start) => self.rollouts(&mut start.rollout),

@@ -216,8 +216,10 @@ impl State {
             }
         }
 
-        let audience = crate::apply::audience::rule_id(record.experiment);
-        definition.rules.retain(|rule| rule.id != audience);
+        let audience = self.audience_rule_id(record, record.experiment);
+        definition
+            .rules
+            .retain(|rule| audience.as_ref() != Some(&rule.id));
         Some(definition)
     }
 
