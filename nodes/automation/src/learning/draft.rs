@@ -2,14 +2,16 @@
 
 use std::collections::BTreeSet;
 
+use featureops_core::plan::{Base, Current, Source, Wanted, named_paths, plan};
 use featureops_core::usage::rule_attributes::{is_attribute, variables};
-use featureops_core::{Core, definition, refusal};
+use featureops_core::{Core, refusal};
 use featureops_evaluation::lint::audiences;
 use featureops_evaluation::{CompiledFlag, Context, Snapshot, compile, evaluate_flag};
 use featureops_proto::timestamp;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Flag, FlagDraft, Ramp, Rule, ScheduledChange, ValueType};
+use featureops_proto::v1::{Flag, FlagDraft, Ramp, Rule, ValueType};
 use featureops_rules::{Side, exposure, safe_variant};
+use featureops_text::format::key_of;
 use prost_types::Struct;
 use tonic::Status;
 
@@ -22,12 +24,17 @@ pub(super) fn is_withdrawal(before: &Flag, after: &Flag, now_ms: i64) -> bool {
     off.is_some() && off == safe_variant(before) && !rises(before, after) && rises(after, before)
 }
 
-/// The flag as `SetFlag` would leave it.
+/// The flag as `SetFlag` would leave it. `current` may come from [`before_creation`].
 ///
 /// # Errors
 /// The draft is invalid, or there is none and the flag has no obvious next variant.
-pub fn apply(current: &Flag, draft: Option<FlagDraft>) -> Result<Flag, Status> {
-    let Some(FlagDraft { flag, update_mask }) = draft else {
+pub fn apply(
+    core: &Core,
+    environment: &str,
+    current: &Flag,
+    draft: Option<FlagDraft>,
+) -> Result<Flag, Status> {
+    let Some(draft) = draft else {
         let mut others = current
             .variants
             .keys()
@@ -46,17 +53,14 @@ pub fn apply(current: &Flag, draft: Option<FlagDraft>) -> Result<Flag, Status> {
         };
     };
 
-    let mut next = definition::changed(
-        current.clone(),
-        &ScheduledChange {
-            base: None,
-            flag,
-            update_mask,
-        },
-    )?;
-
-    featureops_state::settle_sticky_splits(&mut next, Some(current))
-        .map_err(|error| refusal::refused(&error))?;
+    let key = key_of(&current.name);
+    let held = Current {
+        flag: Some(current.clone()),
+        ..core
+            .replica
+            .read(|state| Current::of(state, environment, key))
+    };
+    let next = planned(&current.name, draft, &held)?;
     let held_variants = current
         .held_variants
         .iter()
@@ -67,9 +71,28 @@ pub fn apply(current: &Flag, draft: Option<FlagDraft>) -> Result<Flag, Status> {
     Ok(Flag {
         allocation: current.allocation.clone(),
         trip: current.trip.clone(),
+        audience_rules: current.audience_rules.clone(),
         held_variants,
         ..next
     })
+}
+
+/// The definition that writing the draft would store.
+fn planned(name: &str, draft: FlagDraft, current: &Current) -> Result<Flag, Status> {
+    let written = Flag {
+        name: name.to_owned(),
+        ..draft.flag.unwrap_or_default()
+    };
+    let wanted = Wanted {
+        flag: &written,
+        paths: named_paths(draft.update_mask.as_ref()),
+        source: Source::Written,
+    };
+
+    let next = plan(Base::Current, wanted, current)?;
+    next.check_splits()
+        .map_err(|error| refusal::refused(&error))?;
+    Ok(next.stored)
 }
 
 /// What callers get today of a flag that the draft would create: the default in their code. That is taken to be the
@@ -95,9 +118,12 @@ pub fn before_creation(name: &str, draft: &FlagDraft) -> Result<Flag, Status> {
         .as_ref()
         .is_some_and(|flag| !flag.variants.is_empty());
 
-    let base = Flag {
-        default_variant: boolean.default_variant.clone().filter(|_| !has_variants),
-        ..boolean
+    let base = Current {
+        flag: Some(Flag {
+            default_variant: boolean.default_variant.clone().filter(|_| !has_variants),
+            ..boolean
+        }),
+        ..Current::default()
     };
 
     let Flag {
@@ -107,7 +133,7 @@ pub fn before_creation(name: &str, draft: &FlagDraft) -> Result<Flag, Status> {
         default_variant,
         safe_variant,
         ..
-    } = apply(&base, Some(draft.clone()))?;
+    } = planned(name, draft.clone(), &base)?;
 
     let off = variants
         .iter()

@@ -648,7 +648,7 @@ pub fn assess(
 
     let mut notes = serving.notes;
 
-    let next = draft::apply(current, request.draft.clone())?;
+    let next = draft::apply(core, environment, current, request.draft.clone())?;
     if request.draft.is_none() {
         notes.push(format!(
             "No draft was given, so this assesses making `{}` the default.",

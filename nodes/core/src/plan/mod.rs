@@ -16,8 +16,8 @@ mod off;
 pub mod parts;
 
 use featureops_proto::ErrorCode;
-use featureops_proto::internal::flag::differing;
-use featureops_proto::log::Draws;
+use featureops_proto::internal::flag::{differing, running_audience_rule};
+use featureops_proto::log::{Draws, Refusal};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Rule, ScheduledChange};
 use featureops_state::{BUCKETS, settle_sticky_splits};
@@ -102,6 +102,14 @@ impl Planned {
         featureops_evaluation::check(&self.write, &current.environment)
             .map_err(refusal::uncompiled("flag"))?;
         Ok(self)
+    }
+
+    /// Checks the sticky splits, for a caller that shows `stored` without writing anything.
+    ///
+    /// # Errors
+    /// The refusal that the write would get from the state machine.
+    pub fn check_splits(&self) -> Result<(), Refusal> {
+        settle_sticky_splits(&mut self.stored.clone(), None)
     }
 }
 
@@ -293,8 +301,8 @@ fn complete(
 
 /// The rule for the users outside a running experiment's audience stands in for the default, so it follows a new one.
 fn follow_default(flag: &mut Flag, held: &Flag) {
-    let (Some(allocation), Some(old), Some(new)) = (
-        &held.allocation,
+    let (Some(id), Some(old), Some(new)) = (
+        running_audience_rule(held),
         &held.default_variant,
         &flag.default_variant,
     ) else {
@@ -303,8 +311,7 @@ fn follow_default(flag: &mut Flag, held: &Flag) {
 
     let old_serve = Some(Serve::Variant(old.clone()));
     for rule in &mut flag.rules {
-        let is_stand_in = held.audience_rules.get(&rule.id) == Some(&allocation.experiment_number);
-        if is_stand_in && rule.serve == old_serve {
+        if rule.id == *id && rule.serve == old_serve {
             rule.serve = Some(Serve::Variant(new.clone()));
         }
     }

@@ -3,7 +3,7 @@
 //! A flag stores its off variant only where that differs from the one that its names and its safe variant suggest. So an edit
 //! of those must store the off variant if users depend on it.
 
-use featureops_proto::internal::flag::off_variant;
+use featureops_proto::internal::flag::{is_audience_rule, off_variant};
 use featureops_proto::v1::{Flag, Rule, ValueType};
 use featureops_text::conflict::is_same_audience;
 
@@ -26,8 +26,7 @@ fn served_while_off(flag: &Flag) -> Option<&String> {
 
 /// Whether `flag` still gives the off variant of `held` to an audience that `held` excludes.
 fn keeps_exclusion(flag: &Flag, held: &Flag) -> bool {
-    let is_exclusion =
-        |rule: &&Rule| excludes(held, rule) && !held.audience_rules.contains_key(&rule.id);
+    let is_exclusion = |rule: &&Rule| excludes(held, rule) && !is_audience_rule(held, &rule.id);
     let exclusions = Vec::from_iter(held.rules.iter().filter(is_exclusion));
     let mut kept = flag.rules.iter().filter(is_exclusion);
     kept.any(|rule| exclusions.iter().any(|known| is_same_audience(known, rule)))

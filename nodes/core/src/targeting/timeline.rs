@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::lint;
-use featureops_proto::internal::flag::{FIELDS, copy, off_variant};
+use featureops_proto::internal::flag::{differing, off_variant};
 use featureops_proto::internal::targeting::{
     edits, highest_rule_number, is_active, note_absorbed_rules,
 };
+use featureops_proto::log::Draws;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::rule::Serve;
@@ -14,16 +15,18 @@ use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{
     Condition, Environment, Flag, Rule, Schedule, ScheduleIntent, ScheduledChange,
 };
-use featureops_state::State;
+use featureops_state::{State, draws};
+use featureops_text::conflict::{Conflict, Item, Sides, refusal};
 use featureops_text::format::key_of;
-use featureops_text::three_way::{self, Conflict, Item, Sides};
 use featureops_text::words;
+use tonic::Status;
 
 use super::end::{audience, basis_points, by_rules};
 use super::exclusion::excludes;
 use super::share::{ALL, parts, same_conditions};
 use super::{edit, intent, partial_end};
-use crate::{definition, rebase};
+use crate::definition;
+use crate::plan::{self, Base, Current, Planned, Source, Wanted, merge};
 
 const TURNED_OFF: &str = "the flag has been turned off since this was scheduled, so nobody would have got it; turn the flag on, and make the change again";
 
@@ -111,10 +114,25 @@ fn keep_lowered_shares(ended: &mut Flag, written: &[Rule], current: &Flag) -> Ve
             && serves_less(current, now, restored)
         {
             restored.serve.clone_from(&now.serve);
-            lowered.push(three_way::kept::item_of(now));
+            lowered.push(merge::kept::item_of(now));
         }
     }
     lowered
+}
+
+/// Why a schedule fails, given the refusal of its write.
+fn reason(status: &Status) -> String {
+    status.message().to_owned()
+}
+
+/// Plans a definition that was worked out from the present flag.
+fn plan_whole(flag: &Flag, source: Source<'_>, current: &Current) -> Result<Planned, String> {
+    let wanted = Wanted {
+        flag,
+        paths: None,
+        source,
+    };
+    plan::plan(Base::Current, wanted, current).map_err(|status| reason(&status))
 }
 
 #[derive(Clone)]
@@ -126,7 +144,10 @@ struct Version {
 /// What a schedule writes.
 #[non_exhaustive]
 pub struct Outcome {
+    /// The definition for the log entry, and whether the flag is then archived.
     pub flag: Flag,
+    /// What the state machine makes of that definition.
+    stored: Flag,
     /// The flag's other ends, by name.
     pub revised: BTreeMap<String, ScheduleIntent>,
     /// Names the items of an ended edit that others had changed. Empty if there are none.
@@ -155,12 +176,16 @@ pub struct Timeline {
     /// The names of the schedules whose author has lost the right to make them.
     without_rights: BTreeSet<String>,
     highest_rule_number: u32,
+    draws: Draws,
     environment: Environment,
+    /// The log's time, or that of the last schedule that has run, if that is later.
+    now_ms: i64,
 }
 
 impl Timeline {
     #[must_use]
     pub fn of(state: &State, environment: &str, key: &str) -> Option<Self> {
+        let current = Current::of(state, environment, key);
         let pending = state.pending_schedules(environment, key);
         let history = state
             .flag_history(environment, key)
@@ -183,7 +208,7 @@ impl Timeline {
         let mut past: Vec<Version> = versions.collect();
         past.reverse();
         Some(Self {
-            flag: state.flag(environment, key)?,
+            flag: current.flag?,
             launches: pending
                 .iter()
                 .map(|schedule| schedule.name.clone())
@@ -195,10 +220,23 @@ impl Timeline {
                 .filter(|name| state.schedule_lacks_rights(name))
                 .collect(),
             highest_rule_number: state.highest_rule_number(environment, key),
-            environment: state.environment(environment),
+            draws: current.draws,
+            environment: current.environment,
+            now_ms: current.now_ms,
             pending,
             past,
         })
+    }
+
+    /// What a write is planned against, after the schedules that have run so far.
+    #[must_use]
+    pub fn current(&self) -> Current {
+        Current {
+            flag: Some(self.flag.clone()),
+            draws: self.draws.clone(),
+            environment: self.environment.clone(),
+            now_ms: self.now_ms,
+        }
     }
 
     pub fn add(&mut self, schedule: Schedule) {
@@ -275,10 +313,12 @@ impl Timeline {
         ends: &mut BTreeMap<String, ScheduleIntent>,
     ) -> Result<Flag, String> {
         let past = || self.past.iter().rev().map(|version| version.flag.clone());
+        // One edit may return to a split that an earlier edit of the same start has replaced.
+        let known = draws::with_present(&self.draws, &self.flag, self.now_ms);
         let edited = edits(start).try_fold(self.flag.clone(), |flag, edit| {
-            edit::apply_with_past(&flag, edit, past())
+            edit::apply_drawn(&flag, edit, &known, past())
         });
-        let mut flag = edited.map_err(|status| status.message().to_owned())?;
+        let mut flag = edited.map_err(|status| reason(&status))?;
         self.check_start(start, &flag)?;
         edit::number_new_rules(&self.flag, &mut flag, self.highest_rule_number);
         for end in ends
@@ -287,7 +327,7 @@ impl Timeline {
         {
             *end = intent::end(end, &self.flag);
         }
-        Ok(definition::flag(flag))
+        Ok(flag)
     }
 
     /// The changes that began later must not return to what this one gave, so it also ends in what they have stored.
@@ -351,7 +391,7 @@ impl Timeline {
     /// wrote it, which the timeline shows as an earlier step.
     fn is_meant_to_replace(&self, change: &ScheduledChange, conflict: &Conflict) -> bool {
         let has_conflict = |version: &&Version| {
-            definition::merged(&version.flag, change)
+            merge::scheduled::merged(&version.flag, change)
                 .is_ok_and(|merged| merged.conflicts.contains(conflict))
         };
         let seen_version = change.base.as_ref().map_or(0, |base| base.flag_version);
@@ -362,14 +402,14 @@ impl Timeline {
             })
     }
 
-    /// The flag with a change of its fields. An end also takes back a rule whose share someone has changed since, but
-    /// never raises a share that they lowered.
+    /// The flag with a change of its fields, before it is planned. An end also takes back a rule whose share someone has
+    /// changed since, but never raises a share that they lowered.
     ///
     /// # Errors
     /// Names the conflicts with other people's edits.
     pub fn merged(&self, change: &ScheduledChange, is_end: bool) -> Result<Flag, String> {
         let mut merged =
-            definition::merged(&self.flag, change).map_err(|status| status.message().to_owned())?;
+            merge::scheduled::merged(&self.flag, change).map_err(|status| reason(&status))?;
         let is_rule = |conflict: &Conflict| {
             matches!(
                 conflict,
@@ -389,39 +429,34 @@ impl Timeline {
         // Each check reads the flag's history, and one conflict is enough to fail.
         let is_expected = |conflict: &&Conflict| self.is_meant_to_replace(change, conflict);
         let unexpected = merged.conflicts.iter().skip_while(is_expected).take(1);
-        three_way::refusal(&Vec::from_iter(unexpected.cloned()))?;
-
-        match crate::rebase::named_paths(change.update_mask.as_ref()) {
-            Some(paths) => definition::keep_meaning(&mut merged.value, &self.flag, paths),
-            None => definition::keep_meaning_of_whole(&mut merged.value, &self.flag),
-        }
+        refusal(&Vec::from_iter(unexpected.cloned()))?;
         Ok(merged.value)
     }
 
     /// The flag after the end of an edit, and a remark on the items that others have changed since. `None` if leaving those
     /// out gives an invalid flag or raises exposure.
-    fn end_by_items(&self, change: &ScheduledChange) -> Option<(Flag, String)> {
+    fn end_by_items(
+        &self,
+        change: &ScheduledChange,
+        current: &Current,
+    ) -> Option<(Planned, String)> {
         let sides = Sides {
             base: change.base.as_ref().filter(|base| !base.name.is_empty())?,
             edited: change.flag.as_ref()?,
             current: &self.flag,
         };
-        let paths = rebase::named_paths(change.update_mask.as_ref())?;
+        let paths = plan::named_paths(change.update_mask.as_ref())?;
         let is_expected = |conflict: &Conflict| self.is_meant_to_replace(change, conflict);
         let mut ended = partial_end::take_back(sides, paths, is_expected)?;
         let lowered = keep_lowered_shares(&mut ended.flag, &sides.base.rules, &self.flag);
-        definition::keep_meaning(&mut ended.flag, &self.flag, paths);
+        let mut planned = plan::complete_scheduled(ended.flag, change, current).ok()?;
 
         if !ended.kept.is_empty() {
-            let mut written =
-                definition::keep_buckets(definition::flag(ended.flag.clone()), &self.flag);
-            featureops_state::settle_sticky_splits(&mut written, Some(&self.flag)).ok()?;
-            featureops_evaluation::check(&written, &self.environment).ok()?;
-            let settled = Flag {
-                rules: written.rules,
-                ..ended.flag.clone()
-            };
-            if partial_end::reaches_more_users(&self.flag, &settled) {
+            planned.check_splits().ok()?;
+            planned = planned.checked(current).ok()?;
+            let mut after = current.clone();
+            after.advance(&planned.stored);
+            if partial_end::reaches_more_users(&self.flag, &after.flag?) {
                 return None;
             }
         }
@@ -429,27 +464,38 @@ impl Timeline {
         ended.reshared.retain(|rule| !lowered.contains(rule));
         ended.kept.extend(lowered);
         let remark = partial_end::remark(&ended.kept, &ended.reshared);
-        Some((ended.flag, remark))
+        Some((planned, remark))
     }
 
     /// For a schedule that stores fields: a raw edit, or any schedule without an intent. Also returns its remark.
-    fn write_fields(&self, name: &str, change: &ScheduledChange) -> Result<(Flag, String), String> {
+    fn write_fields(
+        &self,
+        name: &str,
+        change: &ScheduledChange,
+        current: &Current,
+    ) -> Result<(Planned, String), String> {
         let was_reviewed = ["change-", "ask-"]
             .iter()
             .any(|prefix| key_of(name).starts_with(prefix));
         let is_end = was_reviewed && name.ends_with("-end");
         let ends_by_items = featureops_state::changes::is_end(name);
-        let (merged, remark) = match ends_by_items.then(|| self.end_by_items(change)).flatten() {
+        let by_items = ends_by_items.then(|| self.end_by_items(change, current));
+        let (planned, remark) = match by_items.flatten() {
             Some(ended) => ended,
-            None => (self.merged(change, is_end)?, String::new()),
+            None => {
+                let planned =
+                    plan::complete_scheduled(self.merged(change, is_end)?, change, current);
+                (planned.map_err(|status| reason(&status))?, String::new())
+            }
         };
-        let flag = definition::keep_buckets(definition::flag(merged), &self.flag);
+
+        let flag = &planned.stored;
         let reviewed = change.flag.clone().unwrap_or_default();
         let serves_by_default = flag.default_variant != self.flag.default_variant
             && flag
                 .default_variant
                 .as_ref()
-                .is_some_and(|default| Some(default) != off_variant(&flag));
+                .is_some_and(|default| Some(default) != off_variant(flag));
 
         if was_reviewed
             && serves_by_default
@@ -467,13 +513,13 @@ impl Timeline {
 
         if featureops_state::changes::is_end(name)
             && !flag.disabled
-            && featureops_proto::internal::flag::differing(&flag, &self.flag).is_empty()
-            && ended.any(|rule| Standing::rises(&reviewed, &flag, &rule.conditions))
+            && differing(flag, &self.flag).is_empty()
+            && ended.any(|rule| Standing::rises(&reviewed, flag, &rule.conditions))
         {
             return Err("its rule has been replaced, so its users still have the flag".to_owned());
         }
 
-        Ok((flag, remark))
+        Ok((planned, remark))
     }
 
     /// What a schedule makes of the flag as it is now.
@@ -490,53 +536,60 @@ impl Timeline {
         let ends: BTreeMap<_, _> = intents.filter(|(_, intent)| intent.is_end).collect();
         let mut revised = ends.clone();
         let mut remark = String::new();
-        let flag = match (&schedule.intent, &schedule.action) {
+        let current = self.current();
+        let planned = match (&schedule.intent, &schedule.action) {
             _ if self.flag.archived => return Err("the flag is archived".to_owned()),
             (Some(end), Some(Action::Change(_))) if end.is_end => {
-                let mut ended = self.end(end, &mut revised)?;
-                definition::follow_default(&mut ended, &self.flag);
-                ended
+                // The rules that return have the buckets that they had.
+                plan_whole(&self.end(end, &mut revised)?, Source::Exact, &current)?
             }
             (Some(start), Some(Action::Change(_))) => {
-                definition::keep_buckets(self.start(start, &mut revised)?, &self.flag)
+                plan_whole(&self.start(start, &mut revised)?, Source::Written, &current)?
             }
             (None, Some(Action::Change(change))) => {
-                let flag;
-                (flag, remark) = self.write_fields(&schedule.name, change)?;
-                flag
+                let planned;
+                (planned, remark) = self.write_fields(&schedule.name, change, &current)?;
+                planned
             }
-            _ => Flag {
-                archived: true,
-                ..self.flag.clone()
+            _ => Planned {
+                write: definition::without_log(self.flag.clone()),
+                stored: definition::without_log(self.flag.clone()),
+                conflicts: Vec::new(),
             },
         };
 
-        if flag.disabled && self.launches.contains(&schedule.name) {
+        if planned.stored.disabled && self.launches.contains(&schedule.name) {
             return Err(TURNED_OFF.to_owned());
         }
-        let mut settled = flag.clone();
-        featureops_state::settle_sticky_splits(&mut settled, Some(&self.flag))
-            .map_err(|refusal| featureops_text::stored::display(&refusal.message))?;
+        planned
+            .check_splits()
+            .map_err(|refused| featureops_text::stored::display(&refused.message))?;
         revised
             .values_mut()
-            .for_each(|end| note_absorbed_rules(end, &self.flag, &settled));
+            .for_each(|end| note_absorbed_rules(end, &self.flag, &planned.stored));
         revised.retain(|name, end| ends.get(name) != Some(end));
         Ok(Outcome {
             flag: Flag {
-                archived: flag.archived,
+                archived: !matches!(schedule.action, Some(Action::Change(_))),
                 imported: false,
-                ..definition::without_log(settled)
+                ..planned.write
             },
+            stored: planned.stored,
             revised,
             remark,
         })
     }
 
     fn apply(&mut self, mut outcome: Outcome) {
-        for (path, _) in FIELDS {
-            copy(&mut self.flag, &outcome.flag, path);
-        }
-        self.flag.archived = outcome.flag.archived;
+        let mut current = self.current();
+        current.advance(&outcome.stored);
+        self.draws = current.draws;
+        self.flag = Flag {
+            archived: outcome.flag.archived,
+            imported: self.flag.imported,
+            ..current.flag.unwrap_or_default()
+        };
+
         self.flag.flag_version += 1;
         self.highest_rule_number = self
             .highest_rule_number
@@ -561,6 +614,7 @@ impl Iterator for Timeline {
 
     fn next(&mut self) -> Option<Step> {
         let schedule = (!self.pending.is_empty()).then(|| self.pending.remove(0))?;
+        self.now_ms = self.now_ms.max(schedule.time.as_ref().map_or(0, unix_ms));
         let before = self.flag.clone();
         let outcome = if self.without_rights.contains(&schedule.name) {
             Err(LACKS_RIGHTS.to_owned())

@@ -450,7 +450,7 @@ impl Environments {
             .then(|| self.0.replica.read(|state| merge.pruned(state, id)))
             .flatten();
 
-        let bases = merge.bases(&read.flags);
+        let bases = merge.plan(&self.0.replica.copy(), id, &mut read.flags)?;
         read.warnings.splice(..0, merge.warnings);
         featureops_core::capture::warn(
             read.warnings

@@ -90,7 +90,7 @@ impl ImpactService for Impacts {
                 &flag,
                 request.clone(),
             )?;
-            let next = draft::apply(&flag, request.draft.clone())?;
+            let next = draft::apply(host, &environment, &flag, request.draft.clone())?;
             crate::changes::outlook::advise(
                 &host.replica.copy(),
                 &environment,
@@ -127,8 +127,8 @@ impl ImpactService for Impacts {
         let (environment, flag) = current(&self.0, &extensions, &name, draft.as_ref())?;
         self.0.compiled().await;
         super::report(&self.0, move |host| {
-            let comparison =
-                Comparison::new(host, &environment, &flag, &draft::apply(&flag, draft)?)?;
+            let next = draft::apply(host, &environment, &flag, draft)?;
+            let comparison = Comparison::new(host, &environment, &flag, &next)?;
             let changed = contexts.iter().filter_map(|context| {
                 let [before, after] = comparison.change(context)?.map(str::to_owned);
                 let targeting_key = Context::new(context).unit().unwrap_or_default().to_owned();

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | either way | no | the file's |
 //! | no | yes | it stays |
+//! | yes | yes, and the targeting serves every user alike | the file's |
 //! | yes | yes | a conflict if it is the targeting; otherwise it stays |
 //!
 //! A flag that was made here, or came from another product or project, is not the file's flag, so any difference in what it serves is a
@@ -13,7 +14,10 @@ mod segments;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::merge::{self, Changed, STATE, TARGETING, digests, part_of};
+use featureops_core::plan::parts::{
+    self, Applied, Changed, Digests, STATE, TARGETING, digests, part_of,
+};
+use featureops_core::plan::{self, Base, Current, Source, Wanted};
 use featureops_proto::internal::flag::{FIELDS, Kind, copy, variant_meaning_off};
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::ImportBase;
@@ -21,6 +25,7 @@ use featureops_proto::v1::import_flags_request::Conflicts;
 use featureops_proto::v1::{Flag, ImportWarning};
 use featureops_state::State;
 use featureops_text::format::key_of;
+use tonic::Status;
 
 const OVERWRITE_HINT: &str = "--overwrite takes the file's";
 const BOTH_CHANGED: &str = "changed both here and in the file since the last import";
@@ -28,6 +33,13 @@ const BOTH_CHANGED: &str = "changed both here and in the file since the last imp
 const UNNAMED_PROJECT: &str = "that has ";
 /// In these products, two projects cannot have the same key, and a flag can move between them.
 const UNIQUE_KEY_SOURCES: [&str; 2] = ["Unleash", "GrowthBook"];
+/// Like labels, these have no place in most files, or are often left out.
+const OPTIONAL_FIELDS: [&str; 4] = [
+    "safe_variant",
+    "off_variant",
+    "stale_after_seconds",
+    "for_clients",
+];
 
 /// Leaves out the digests that [`expanded`] can restore, so that a large import still fits in one entry of the log.
 pub(super) fn compact(bases: &mut BTreeMap<String, ImportBase>) {
@@ -81,7 +93,7 @@ pub(super) struct Merge {
     similar_projects: BTreeSet<String>,
     /// Stands in for the name of a project that the file does not give.
     inferred_project: String,
-    /// By key. `here` lacks the parts that agree with the file, until [`Self::bases`].
+    /// By key. `here` lacks the parts that agree with the file, until [`Self::plan`].
     bases: BTreeMap<String, ImportBase>,
     pub warnings: Vec<ImportWarning>,
     /// The path of each conflict, with its cause.
@@ -280,81 +292,73 @@ impl Merge {
         let empty = digests(&Flag::default());
         let is_made_here =
             base.is_none() && !live.archived && self.conflicts != Conflicts::Overwrite;
-        let is_alike = ours.get(TARGETING) != theirs.get(TARGETING)
-            && merge::serve_alike(flag, live)
-            && !merge::lacks_exclusion(flag, live);
+        // Both sides have written a flag that was made here and is in the file.
+        let keeps_ours = is_made_here && self.conflicts == Conflicts::Keep;
+        let unknown = Digests::new();
+        let applied = Applied {
+            said: base.map_or(&unknown, |base| &base.file),
+            here: base.map_or(&unknown, |base| &base.here),
+            flag: None,
+        };
+        let changes: BTreeMap<&str, Changed> = ours
+            .keys()
+            .filter(|part| ours.get(*part) != theirs.get(*part))
+            .map(|part| {
+                let compared = parts::compare(part, &applied, (&*flag, &next.file), (live, &ours));
+                (part.as_str(), compared.changed)
+            })
+            .collect();
+
         let mut kept = Vec::new();
         let mut replaces_ours = false;
         for (field, kind) in FIELDS {
             let part = part_of(field);
-            let known = base.and_then(|base| Some((*base.file.get(part)?, *base.here.get(part)?)));
-
-            // Both sides have written a flag that was made here and is in the file.
-            let known =
-                known.or((is_made_here && self.conflicts == Conflicts::Keep).then_some((0, 0)));
-
-            // Files have no place for these, or often leave them out.
-            let is_optional = *kind == Kind::Label
-                || ["safe_variant", "stale_after_seconds", "for_clients"].contains(field);
+            let here = applied.here.get(part).copied().unwrap_or(0);
+            let is_known = base.is_some() || keeps_ours;
+            let is_optional = *kind == Kind::Label || OPTIONAL_FIELDS.contains(field);
             let is_unsaid = is_optional && theirs.get(part) == empty.get(part);
-            let changed = |(said, here): (u64, u64)| {
-                Some((
-                    here,
-                    merge::changed(said, here, *next.file.get(part)?, *ours.get(part)?),
-                ))
+            let changed = match changes.get(part) {
+                Some(_) if keeps_ours && part == TARGETING => Some(Changed::Both),
+                changed => changed.copied(),
             };
 
-            let differs = ours.get(part) != theirs.get(part);
-            match known
-                .and_then(changed)
-                .filter(|(_, changed)| differs && *changed != Changed::File)
-            {
-                Some((here, changed)) => {
-                    let is_conflict = part == TARGETING && changed == Changed::Both && !is_alike;
-                    let named = format!("{path} ({BOTH_CHANGED})");
-                    if is_conflict
-                        && self.conflicts == Conflicts::Unspecified
-                        && !self.conflicting.contains(&named)
-                    {
-                        self.conflicting.push(named);
-                    }
+            if is_known && changed.is_some_and(|side| side != Changed::File) {
+                let named = format!("{path} ({BOTH_CHANGED})");
+                if part == TARGETING
+                    && changed == Some(Changed::Both)
+                    && self.conflicts == Conflicts::Unspecified
+                    && !self.conflicting.contains(&named)
+                {
+                    self.conflicting.push(named);
+                }
 
+                next.here.insert(part.to_owned(), here);
+                kept.extend(
+                    Some(part.replace('_', " ")).filter(|name| !is_unsaid && !kept.contains(name)),
+                );
+            } else if !is_unsaid {
+                let is_alike =
+                    *kind == Kind::Label || (part == TARGETING && changed == Some(Changed::File));
+                replaces_ours |= is_made_here && changed.is_some() && !is_alike;
+
+                // A switch-off here outlasts the same one in the file.
+                if is_known && part == STATE && live.disabled && ours.get(part) != Some(&here) {
                     next.here.insert(part.to_owned(), here);
-                    kept.extend(
-                        Some(part.replace('_', " "))
-                            .filter(|name| !is_unsaid && !kept.contains(name)),
-                    );
                 }
-                None if is_unsaid => {}
-                None => {
-                    // A switch-off here outlasts the same one in the file.
-                    let is_ours = |(_, here): &(u64, u64)| {
-                        part == STATE && live.disabled && ours.get(part) != Some(here)
-                    };
-                    let serves_alike = *kind == Kind::Label || (part == TARGETING && is_alike);
-                    replaces_ours |= is_made_here && differs && !serves_alike;
-                    next.here.extend(
-                        known
-                            .filter(is_ours)
-                            .map(|(_, here)| (part.to_owned(), here)),
-                    );
-
-                    continue;
-                }
+                continue;
             }
 
             copy(flag, live, field);
-            flag.imported = if part == TARGETING {
-                live.imported
-            } else {
-                flag.imported
-            };
+            if part == TARGETING {
+                flag.imported = live.imported;
+            }
         }
 
-        flag.safe_variant
-            .take_if(|safe| !flag.variants.contains_key(safe));
+        for named in [&mut flag.safe_variant, &mut flag.off_variant] {
+            named.take_if(|variant| !flag.variants.contains_key(variant));
+        }
         let is_held = live.trip.is_some() || (live.disabled && next.here.contains_key(STATE));
-        if is_held && merge::keep_safe_value(flag, live) {
+        if is_held && parts::keep_safe_value(flag, live) {
             let message =
                 "is tripped or was switched off here, and keeps serving the same value".to_owned();
             self.warnings.push(ImportWarning {
@@ -408,17 +412,39 @@ impl Merge {
         }
     }
 
-    /// What the next import compares with, given the flags as they are written.
-    pub fn bases(&mut self, written: &[Flag]) -> BTreeMap<String, ImportBase> {
+    /// Plans the writes of the file's flags, and returns what the next import compares with.
+    pub fn plan(
+        &mut self,
+        state: &State,
+        environment: &str,
+        written: &mut [Flag],
+    ) -> Result<BTreeMap<String, ImportBase>, Status> {
         for flag in written {
-            if let Some(base) = self.bases.get_mut(key_of(&flag.name)) {
-                base.here = digests(flag)
-                    .into_iter()
-                    .chain(std::mem::take(&mut base.here))
-                    .collect();
-            }
+            let key = key_of(&flag.name);
+            let Some(base) = self.bases.get_mut(key) else {
+                continue;
+            };
+
+            // Planning changes only the rules of an imported flag, and a large file has many flags without any.
+            let here = if flag.rules.is_empty() {
+                digests(flag)
+            } else {
+                let current = Current::of(state, environment, key);
+                let wanted = Wanted {
+                    flag: &*flag,
+                    paths: None,
+                    source: Source::Exact,
+                };
+                let planned = plan::plan(Base::Current, wanted, &current)?;
+                flag.rules = planned.write.rules;
+                digests(&planned.stored)
+            };
+            base.here = here
+                .into_iter()
+                .chain(std::mem::take(&mut base.here))
+                .collect();
         }
-        std::mem::take(&mut self.bases)
+        Ok(std::mem::take(&mut self.bases))
     }
 
     /// Whether a flag that is archived in the file is archived here now.

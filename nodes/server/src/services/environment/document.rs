@@ -34,7 +34,7 @@ pub(super) fn taken_in(
     let said: Vec<_> = read
         .flags
         .iter()
-        .map(featureops_core::merge::digests)
+        .map(featureops_core::plan::parts::digests)
         .collect();
 
     let mut held = live_flags(replica, environment, &read.flags);
