@@ -15,10 +15,10 @@ use featureops_terminal::render::split_pair;
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_terminal::settings::Output;
 use featureops_terminal::{render, session};
+use featureops_text::conflict::Item;
 use featureops_text::format::key_of;
 use featureops_text::internal::everywhere::not_copied_text;
 use featureops_text::span::moment_text;
-use featureops_text::three_way::Item;
 
 use super::flag::definition::items::note_replaced;
 use super::flag::{metadata, metadata_text};

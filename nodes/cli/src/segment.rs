@@ -9,10 +9,10 @@ use featureops_terminal::failure::{Failure, present};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render;
 use featureops_terminal::session::{Session, WriteArgs, verb};
+use featureops_text::conflict::Item;
 use featureops_text::format::{count_text, key_of};
 use featureops_text::rule::{describe_clause, parse_clause};
 use featureops_text::span::moment_text;
-use featureops_text::three_way::Item;
 use featureops_tools::segment_units as units;
 
 use super::flag::definition::items::{TagArgs, note_replaced};

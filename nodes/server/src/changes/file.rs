@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::merge::MAX_SAID_BYTES;
+use featureops_core::plan::parts::MAX_SAID_BYTES;
 use featureops_core::{definition, refusal};
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{Entry, UpdateSegmentUnits, WaitingEdits};

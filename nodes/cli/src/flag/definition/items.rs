@@ -6,7 +6,7 @@ use featureops_proto::v1::{Flag, Rule};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::render;
 use featureops_terminal::session::progress;
-use featureops_text::three_way::{self, Item, is_same_audience};
+use featureops_text::conflict::{self, Item, is_same_audience};
 use featureops_text::words;
 
 use super::{Type, metadata, prerequisite, variant};
@@ -215,7 +215,7 @@ pub fn note_replaced(list: &str, removed: &[impl std::fmt::Display], remedy: &st
     if !removed.is_empty() {
         progress(&format!(
             "note: this replaces the {list}, and so removes {}; {remedy} keeps the others",
-            three_way::listed(removed, ", ")
+            conflict::listed(removed, ", ")
         ));
     }
 }
