@@ -19,6 +19,7 @@ EDITS = {
     "variants": {"variants": {"a": "1", "b": " two\n"}},
     "default_variant": {"defaultVariant": "b"},
     "safe_variant": {"safeVariant": "b"},
+    "off_variant": {"offVariant": "b"},
     "rules": {"rules": [{"id": "one", "name": "The first", "conditions": [], "split": SPLIT}]},
     "disabled": {"disabled": True},
     "disabled_serves_safe": {"disabled": True, "disabledServesSafe": True},

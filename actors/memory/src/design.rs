@@ -265,7 +265,7 @@ fn exclusion_rule(segment: &SegmentBaseline) -> Rule {
             .map(Value::from),
     );
     Rule {
-        id: "outside-segment".to_owned(),
+        id: "other-users".to_owned(),
         conditions: vec![plain_condition(&segment.attribute, Operator::NotIn, values)],
         serve: Some(Serve::Variant("off".to_owned())),
         name: String::new(),

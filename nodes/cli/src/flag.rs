@@ -478,6 +478,7 @@ fn describe_settings(page: &mut Page, flag: &v1::Flag) {
                 .unwrap_or_else(|| "(the caller's fallback value)".to_owned()),
         ),
         ("safe", flag.safe_variant.clone().unwrap_or_default()),
+        ("off variant", flag.off_variant.clone().unwrap_or_default()),
         ("display name", flag.display_name.clone()),
         ("description", flag.description.clone()),
         ("team", flag.team.clone()),

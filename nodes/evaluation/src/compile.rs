@@ -32,7 +32,11 @@ use crate::{limits, prerequisite, segment, split};
 /// # Errors
 /// The first thing that is wrong.
 pub fn check(flag: &v1::Flag, environment: &v1::Environment) -> Result<(), CompileError> {
-    compile(flag, environment).map(|_| ())
+    let compiled = compile(flag, environment)?;
+
+    // Only a write is refused for this. A stored flag whose off variant is gone has the implied one.
+    let off = flag.off_variant.as_deref();
+    named(&compiled.variants, off, "off_variant").map(|_| ())
 }
 
 /// Resolves a flag: its definition, what the log adds to it (version, archived, trip, allocation), and what it shares with

@@ -35,8 +35,7 @@ pub use yaml::line_of;
 #[must_use]
 pub fn is_flags_file(document: &serde_json::Value) -> bool {
     const SECTIONS: &str = "drift environment environments segments metrics guardrails";
-    const FIELDS: &str =
-        "rules disabled prerequisites forced forClients staleAfterSeconds imported environments";
+    const FIELDS: &str = "rules disabled prerequisites forced offVariant forClients staleAfterSeconds imported environments";
     let has = |value: &serde_json::Value, names: &str| {
         names.split(' ').any(|name| value.get(name).is_some())
     };

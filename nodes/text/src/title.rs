@@ -135,6 +135,7 @@ fn field_name(path: &str) -> Option<&'static str> {
     match path {
         "default_variant" => Some("default"),
         "safe_variant" => Some("safe variant"),
+        "off_variant" => Some("off variant"),
         "stale_after_seconds" => Some("behavior in an outage"),
         "targeting" => Some("JsonLogic targeting"),
         "display_name" => Some("display name"),

@@ -399,6 +399,7 @@ pub fn flag_lines(flag: &Flag) -> Lines {
     );
 
     lines.add("Safe variant", flag.safe_variant());
+    lines.add("Off variant", flag.off_variant());
     let off = if flag.disabled_serves_safe && flag.disabled_serves_off {
         "off, serving the variant that means off"
     } else if flag.disabled_serves_safe {

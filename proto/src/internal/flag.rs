@@ -212,6 +212,19 @@ pub const fn serves_safe(flag: &Flag) -> bool {
     flag.trip.is_some() || flag.disabled && flag.disabled_serves_safe && flag.safe_variant.is_some()
 }
 
+/// The flag as a relay gets it. A relay of an earlier release does not know `off_variant`, and would serve the implied one.
+/// So a flag that is off, and serves another one, names that as its safe variant. A kill switch sends the flag anew.
+#[must_use]
+pub fn for_relays(mut flag: Flag) -> Flag {
+    flag.audience_rules.clear();
+    let serves_off = serves_safe(&flag) && flag.trip.is_none() && flag.disabled_serves_off;
+    if serves_off && off_variant(&flag) != implied_off_variant(&flag) {
+        flag.safe_variant = off_variant(&flag).cloned();
+        flag.disabled_serves_off = false;
+    }
+    flag
+}
+
 /// Whether anybody can get the flag's safe variant as such.
 #[must_use]
 pub const fn uses_safe(flag: &Flag) -> bool {
@@ -286,7 +299,8 @@ pub fn start_off(flag: &mut Flag, first: &str) {
 #[must_use]
 pub fn on_variant(flag: &Flag) -> Option<&String> {
     let off = off_variant(flag).filter(|_| flag.variants.len() == 2);
-    boolean_variant(flag, true).or_else(|| {
+    let truthful = boolean_variant(flag, true).filter(|on| named_off_variant(flag) != Some(*on));
+    truthful.or_else(|| {
         flag.variants
             .keys()
             .find(|name| off.is_some_and(|off| off != *name))
@@ -400,6 +414,47 @@ mod tests {
     use prost::Message as _;
 
     use super::*;
+
+    fn switched_off(off: &str) -> Flag {
+        Flag {
+            r#type: ValueType::String.into(),
+            variants: ["classic", "modern"]
+                .map(|name| (name.to_owned(), name.into()))
+                .into(),
+            safe_variant: Some("modern".to_owned()),
+            off_variant: Some(off.to_owned()),
+            disabled: true,
+            disabled_serves_safe: true,
+            disabled_serves_off: true,
+            ..Flag::default()
+        }
+    }
+
+    #[test]
+    fn a_named_off_variant_counts_only_if_the_flag_has_it() {
+        let named = switched_off("classic");
+        assert_eq!(fixed_variant(&named).unwrap(), "classic");
+        assert_eq!(on_variant(&named).unwrap(), "modern");
+        assert_eq!(fixed_variant(&switched_off("removed")).unwrap(), "modern");
+    }
+
+    #[test]
+    fn a_relay_that_drops_the_off_variant_serves_what_a_node_does() {
+        for trip in [None, Some(crate::v1::Trip::default())] {
+            let flag = Flag {
+                trip,
+                ..switched_off("classic")
+            };
+            let sent = for_relays(flag.clone());
+            assert_eq!(fixed_variant(&sent), fixed_variant(&flag));
+
+            let as_it_reads = Flag {
+                off_variant: None,
+                ..sent
+            };
+            assert_eq!(fixed_variant(&as_it_reads), fixed_variant(&flag));
+        }
+    }
 
     #[test]
     fn the_list_has_every_writable_field_of_the_descriptor() {

@@ -11,6 +11,7 @@ use featureops_core::gather::{Gathered, Question, gaps_text};
 use featureops_core::usage::read::flag_usage;
 use featureops_evaluation::flagd::always_decides;
 use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
+use featureops_proto::internal::flag::is_audience_rule;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::words::ChecklistPoint;
 use featureops_proto::v1::experiment_check::Point;
@@ -138,7 +139,7 @@ pub(super) fn findings(
     // The rules of `--for` keep users out on purpose.
     let is_for_audience = |obstacle: &mut Obstacle| {
         enrolled > 0
-            && matches!(&obstacle.cause, Cause::Rule(rule) if rule.id.starts_with("outside-"))
+            && matches!(&obstacle.cause, Cause::Rule(rule) if is_audience_rule(&obstacles.flag, &rule.id))
     };
 
     let has_audience = obstacles.found.extract_if(.., is_for_audience).count() > 0;

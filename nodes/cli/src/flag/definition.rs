@@ -81,7 +81,7 @@ pub struct SetArgs {
     key: String,
     /// The whole definition as JSON or YAML, as `flag get -o yaml` prints it; `-` reads standard input.
     /// Targeting can be inline JSON or a JSON string. Without an etag, a file that would reset fields which it lacks needs --yes.
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "rule", "owner", "tag", "display_name", "description", "disabled", "off", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "client", "update"])]
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["type", "variant", "default", "safe", "off_variant", "rule", "owner", "tag", "display_name", "description", "disabled", "off", "stale_after", "targeting", "metadata", "purpose", "prerequisite", "no_prerequisites", "client", "update"])]
     file: Option<PathBuf>,
     #[command(flatten)]
     fields: Fields,
@@ -114,6 +114,9 @@ pub struct Fields {
     /// The safe variant, which all users get while the kill switch is on. A whole definition without it gets the variant that means off.
     #[arg(long, value_name = "VARIANT")]
     safe: Option<String>,
+    /// The variant that `flag off` and exclusions serve. An empty name restores the default: the value false, the variant named off, or the safe variant.
+    #[arg(long, value_name = "VARIANT")]
+    off_variant: Option<String>,
     /// A targeting rule. Replaces the existing rules, except a running experiment's audience. Repeatable; the first match wins.
     #[arg(long, value_name = "RULE")]
     rule: Vec<String>,
@@ -395,6 +398,11 @@ pub fn named(args: &Fields, name: String) -> Result<(v1::Flag, Vec<String>), Fai
     if let Some(safe) = &args.safe {
         flag.safe_variant = Some(safe.clone());
         named("safe_variant");
+    }
+
+    if let Some(off) = &args.off_variant {
+        flag.off_variant = (!off.is_empty()).then(|| off.clone());
+        named("off_variant");
     }
 
     for (place, text) in args.rule.iter().enumerate() {

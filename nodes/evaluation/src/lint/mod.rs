@@ -200,7 +200,7 @@ impl Look<'_> {
             served.extend(variants.iter().cloned());
         }
 
-        let named = [&flag.default_variant, &flag.safe_variant]
+        let named = [&flag.default_variant, &flag.safe_variant, &flag.off_variant]
             .into_iter()
             .flatten()
             .cloned();

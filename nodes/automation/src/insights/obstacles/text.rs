@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::flag::is_audience_rule;
 use featureops_proto::v1::Flag;
 use featureops_proto::v1::rule::Serve;
 use featureops_text::format::{Decimals::Fixed, count_text, key_of, percent, plural, share_text};
@@ -102,9 +103,9 @@ pub(super) fn shipping(
         format!("; this leaves out an unknown number taken by {unknown}")
     };
 
-    let has_audience = others
-        .iter()
-        .any(|one| matches!(&one.cause, Cause::Rule(rule) if rule.id.starts_with("outside-")));
+    let has_audience = others.iter().any(
+        |one| matches!(&one.cause, Cause::Rule(rule) if is_audience_rule(&all.flag, &rule.id)),
+    );
     let who = match share {
         _ if has_audience && share.is_none_or(|share| share > 0.995) => {
             "only the experiment's audience gets".to_owned()

@@ -1,7 +1,7 @@
 //! The options that change one item of a flag's lists, and the note that names what another option replaces.
 
 use clap::{Args, ValueEnum as _};
-use featureops_proto::internal::flag::{FIELDS, differing};
+use featureops_proto::internal::flag::{FIELDS, differing, is_audience_rule};
 use featureops_proto::v1::{Flag, Rule};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::render;
@@ -136,7 +136,7 @@ fn with_file_read(text: &str) -> Result<String, Failure> {
 
 /// Keeps the rule that limits a running experiment to its audience, which the author of new rules did not write.
 pub fn keep_audience(before: &Flag, flag: &mut Flag) {
-    let is_audience = |rule: &&Rule| rule.id.starts_with("outside-");
+    let is_audience = |rule: &&Rule| is_audience_rule(before, &rule.id);
     if before.allocation.is_none() || !flag.targeting.is_empty() {
         return;
     }
@@ -228,7 +228,7 @@ pub fn reset_fields(before: &Flag, after: &Flag, named: &[String]) -> Vec<String
             && named.iter().all(|named_path| named_path != path)
             && !matches!(
                 *path,
-                "float_variants" | "disabled_serves_safe" | "disabled_serves_off"
+                "float_variants" | "disabled_serves_safe" | "disabled_serves_off" | "off_variant"
             )
     };
     let in_words = |path: &str| match path {

@@ -8,6 +8,7 @@ use featureops_core::access::grant::Grant;
 use featureops_core::publish::publisher::{Published, READ_MAX};
 use featureops_evaluation::internal::{shipped_experiments, stale_limit};
 use featureops_evaluation::{CompiledFlag, Snapshot, StickyArms as _};
+use featureops_proto::internal::flag::for_relays;
 use featureops_proto::log::TokenRecord;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Flag, RelayCaller, RelayRules, RulesDifference, Segment, Token};
@@ -201,6 +202,7 @@ impl Catalog {
 
         let is_provided = |name: &str| features::provides(host, name);
         let is_enriched = snapshot.depends_on(compiled, &is_provided, &|_| false);
+        let flag = for_relays(flag);
         let hash = xxh3_64_with_seed(&flag.encode_to_vec(), is_enriched.into());
         let part = Part::Flag(flag.name.clone());
         let entry = Entry::Flag(Box::new(SentFlag {

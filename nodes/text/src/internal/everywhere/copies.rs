@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::flag::running_audience_rule;
 use featureops_proto::v1::{Environment, Flag};
 use serde_json::Value as Json;
 
@@ -74,8 +75,7 @@ pub fn uncopied_prerequisite(key: &str, to: &str) -> String {
 
 /// Removes the rule that keeps the flag's experiment to its audience. In a copy, nothing would ever remove it.
 pub fn remove_audience_rule(flag: &mut Flag) {
-    if let Some(allocation) = &flag.allocation {
-        let id = format!("outside-{}", allocation.experiment_number);
+    if let Some(id) = running_audience_rule(flag).cloned() {
         flag.rules.retain(|rule| rule.id != id);
     }
 }
