@@ -16,7 +16,7 @@ use crate::form::Form;
 use crate::names::Names;
 use crate::session::fingerprint;
 use crate::ui::problem::Problem;
-use crate::{Result, consequences};
+use crate::{Result, consequences, outdated};
 
 pub struct Context {
     pub api: Api,
@@ -214,8 +214,9 @@ impl Context {
 
     /// Shows an error beside its field, and returns it as a banner.
     pub fn reject(&self, status: &Status) -> Html {
-        self.problem.get_or_init(|| Problem::of(status));
-        crate::ui::error(status)
+        let status = outdated::in_plain_words(self, status);
+        self.problem.get_or_init(|| Problem::of(&status));
+        crate::ui::error(&status)
     }
 
     /// The button that was pressed.

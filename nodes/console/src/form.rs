@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use featureops_proto::v1::ChangeRequest;
+use featureops_text::conflict::{self, Sides};
 use featureops_text::json::put_attribute;
-use featureops_text::three_way::{self, Conflict, Sides};
 use maud::{Html, html};
 use prost_types::{Struct, Timestamp};
 use tonic::Status;
@@ -81,7 +82,7 @@ impl Form {
             edited: &self.list(name),
             current,
         };
-        three_way::set(sides, String::clone)
+        conflict::set(sides, String::clone)
     }
 
     /// Like [`Self::choice`], but `current` if the field has the choice that it first showed.
@@ -200,7 +201,9 @@ pub fn opened(cx: &Context, name: &str, shown: &str) -> Html {
 }
 
 /// Says what saving does to the edits that someone else made while a form was open.
-pub fn edited_meanwhile(what: &str, conflicts: &[Conflict]) -> Html {
+pub fn edited_meanwhile(what: &str, preview: &ChangeRequest) -> Html {
+    let review = preview.review.as_ref();
+    let conflicts = review.map_or(&[][..], |review| review.conflicts.as_slice());
     let title = format!("Someone else changed this {what} while you were editing");
     if conflicts.is_empty() {
         return ui::banner(
@@ -209,7 +212,7 @@ pub fn edited_meanwhile(what: &str, conflicts: &[Conflict]) -> Html {
             "The review shows what saving changes. Their other edits stay.",
         );
     }
-    let named = three_way::listed(conflicts, "; ");
+    let named = conflict::listed(conflicts, "; ");
     ui::banner(
         Tone::Warning,
         &title,

@@ -9,6 +9,7 @@ mod consequences;
 mod context;
 mod form;
 mod names;
+mod outdated;
 mod pages;
 mod response;
 mod router;

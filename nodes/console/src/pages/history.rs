@@ -114,7 +114,7 @@ async fn add_attributes(cx: &Context) -> Result<Outcome> {
 fn history_form(cx: &Context, history: &v1::History) -> Html {
     let settings = history.settings.clone().unwrap_or_default();
     card("Event history", cx.post(html! {
-        (hidden("etag", &history.etag))
+        (cx.read_field("history", &history.etag))
         @if !history.problem.is_empty() {
             (ui::banner(Tone::Bad, "The event history has a problem, which an operator must fix", ui::command(&history.problem)))
         }

@@ -290,7 +290,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Html, Html)>> {
                 @if !incident.flag.is_empty() {
                     (resume_if_rolled_back(cx, &incident.flag).await?)
                 }
-                (incidents::resolve_button(cx, ""))
+                (incidents::resolve_button(cx, &incident, ""))
             };
 
             (incidents::summary(cx, &incident), buttons)
@@ -306,6 +306,8 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Html, Html)>> {
             )
         }
         Kind::Rollout => {
+            let name = cx.name("flags", cx.key());
+            let flag = cx.read(v1::GetFlagRequest { name }).await?;
             let rollout = flags::rollout::of_flag(cx, cx.key()).await?;
             (
                 html! {
@@ -314,7 +316,7 @@ async fn evidence(cx: &Context, item: &Item) -> Result<Option<(Html, Html)>> {
                     }
                     (flags::rollout::progress(cx, &rollout))
                 },
-                flags::rollout::buttons(cx, &rollout),
+                flags::rollout::buttons(cx, &flag, &rollout),
             )
         }
         Kind::Experiment if is_about_result(item) => {

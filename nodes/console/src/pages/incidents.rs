@@ -137,7 +137,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .status(ui::state(incident.state().as_str_name()))
         .actions(html! {
             @if is_open {
-                (resolve_button(cx, "primary"))
+                (resolve_button(cx, &incident, "primary"))
             }
         })
         .live())
@@ -164,10 +164,11 @@ pub fn summary(cx: &Context, incident: &v1::Incident) -> Html {
     }
 }
 
-pub fn resolve_button(cx: &Context, style: &str) -> Html {
+pub fn resolve_button(cx: &Context, incident: &v1::Incident, style: &str) -> Html {
     html! {
         @if cx.may(Role::Operate) {
             (cx.confirm("resolve", "Resolve", style, html! {
+                (cx.read_field("resolve", &outdated::version(&incident.resolution)))
                 (cx.field("resolution", "What fixed it?").hint("Shown with similar incidents later. The flag is not resumed.").required().area())
             }))
         }
@@ -192,9 +193,17 @@ fn next_steps(cx: &Context, incident: &v1::Incident) -> Html {
 }
 
 pub async fn resolve(cx: &Context) -> Result<Outcome> {
+    let name = cx.resource();
+    let incident = cx.read(v1::GetIncidentRequest { name }).await?;
+    let resolution = cx.form.text("resolution");
+    if resolution != incident.resolution {
+        let present = outdated::version(&incident.resolution);
+        cx.check_read(&present, "Someone has resolved this incident")?;
+    }
+
     let request = v1::ResolveIncidentRequest {
         name: cx.resource(),
-        resolution: cx.form.text("resolution"),
+        resolution,
         ..Default::default()
     };
     cx.save(request, "Incident resolved").await

@@ -54,7 +54,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
             @if may_edit {
                 (cx.confirm("resize", "Resize", "quiet", html! {
                     (hidden("id", key_of(&holdout.name)))
-                    (hidden("etag", &holdout.etag))
+                    (cx.read_field(&holdout.name, &holdout.etag))
                     (cx.field("share", "Share of users (%)").kind("number").initial(text::percent_field(holdout.basis_points)).hint("It can only grow while an experiment uses it.").required())
                     (change::reason(cx))
                 }))

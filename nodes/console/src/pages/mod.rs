@@ -46,14 +46,13 @@ mod prelude {
     pub use tonic::Status;
     pub use v1::ask_step::Request as Operation;
 
-    pub(crate) use crate::Result;
     pub use crate::context::{Context, Outcome, invalid, unknown_action, url_in};
     pub use crate::form::basis_points;
-    pub(crate) use crate::names;
     pub use crate::ui::text::{self, key_of};
     pub(crate) use crate::ui::{
         self, PAGE_SIZE, Page, Tone, card, chart, fact, hidden, row, submit, table,
     };
+    pub(crate) use crate::{Result, names, outdated};
 }
 
 pub fn show(cx: &Context) -> BoxFuture<'_, Result<Page>> {

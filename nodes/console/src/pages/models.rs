@@ -98,6 +98,7 @@ fn model(cx: &Context, model: &v1::Model) -> Html {
             @if cx.may(Role::Operate) {
                 (cx.post(html! {
                     (hidden("model", &model.name))
+                    (hidden(outdated::FIELD, &model.serving_version.to_string()))
                     div.actions {
                         (submit("train", "Train now", ""))
                         @if model.serving_version > 0 {
@@ -124,6 +125,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .await
         }
         "rollback" => {
+            let models = cx.read(v1::ListModelsRequest {}).await?.models;
+            if let Some(model) = models.iter().find(|model| model.name == name) {
+                let serving = model.serving_version.to_string();
+                cx.check_read(&serving, "The version that serves has changed")?;
+            }
+
             cx.save(
                 v1::RollbackModelRequest {
                     name,

@@ -33,7 +33,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         (approvals(cx))
         fieldset.stack.narrow disabled[!cx.may(Role::Operate)] {
             (card("Autonomy limits", cx.post(html! {
-                (hidden("etag", &oversight.etag))
+                (cx.read_field("limits", &oversight.etag))
                 p.muted {
                     "The lowest of these limits and a flag's own level applies. " (text::AUTONOMY_HINT)
                 }
@@ -63,6 +63,7 @@ fn approvals(cx: &Context) -> Html {
     html! {
         fieldset.narrow disabled[!cx.may(Role::Admin)] {
             (card("Approvals", cx.post(html! {
+                (cx.read_field("approvals", &cx.requires_approval.to_string()))
                 (cx.checkbox("require_approval", "on", "Changes to what users get need a second person's approval", cx.requires_approval))
                 p.muted {
                     "The kill switch never waits. Automatic decisions follow the limits below. Only an admin can change this."
@@ -100,9 +101,17 @@ fn freezes(cx: &Context, oversight: &v1::Oversight) -> Html {
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() == "approvals" {
-        let policy = Some(v1::ChangePolicy {
-            require_approval: cx.form.get("require_approval").is_some(),
-        });
+        let require_approval = cx.form.get("require_approval").is_some();
+        if require_approval != cx.requires_approval {
+            let news = if cx.requires_approval {
+                "Someone has turned approvals on"
+            } else {
+                "Someone has turned approvals off"
+            };
+            cx.check_read(&cx.requires_approval.to_string(), news)?;
+        }
+
+        let policy = Some(v1::ChangePolicy { require_approval });
         let request = v1::SetChangePolicyRequest {
             parent: cx.parent(),
             policy,

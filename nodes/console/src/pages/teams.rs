@@ -32,12 +32,25 @@ pub async fn assign(cx: &Context, flags: Vec<String>, owner: String) -> Result<u
         .changed)
 }
 
+/// Saves the form of [`card_of`].
+pub async fn save_of_flag(cx: &Context) -> Result<Outcome> {
+    let name = cx.resource();
+    let flag = cx.read(v1::GetFlagRequest { name }).await?;
+    if flag.team != cx.form.text("team") {
+        cx.check_read(&flag.team, "The team of this flag has changed")?;
+    }
+
+    assign(cx, vec![cx.key().to_owned()], String::new()).await?;
+    cx.done("Team saved")
+}
+
 /// For a flag's settings.
 pub async fn card_of(cx: &Context, flag: &v1::Flag) -> Result<Html> {
     let teams = all(cx).await?;
     Ok(html! {
         @if !teams.is_empty() {
             (card("Team", cx.post(html! {
+                (cx.read_field("team", &flag.team))
                 fieldset.stack disabled[!cx.may_change(&flag.team)] {
                     (field(cx, &teams, "Owned by", "No team", &flag.team))
                     small {
@@ -51,7 +64,16 @@ pub async fn card_of(cx: &Context, flag: &v1::Flag) -> Result<Html> {
 }
 
 fn editor(cx: &Context, team: &v1::Team) -> Html {
-    let text_field = |name: &str, label: &str, value: &str, hint: &str| {
+    // The page has one such form for each team, and only the one that was sent keeps its input.
+    let subject = format!("editor of {}", team.name);
+    let is_resent = cx.is_resent(&subject);
+    let require_reviewer = if is_resent {
+        cx.form.get("require_reviewer").is_some()
+    } else {
+        team.require_reviewer
+    };
+    let text_field = |name: &str, label: &str, stored: &str, hint: &str| {
+        let value = if is_resent { cx.form.raw(name) } else { stored };
         html! { label.field { span { (label) } input name=(name) value=(value); small { (hint) } } }
     };
     let is_new = team.name.is_empty();
@@ -61,13 +83,13 @@ fn editor(cx: &Context, team: &v1::Team) -> Html {
         } @else {
             p { strong { (key_of(&team.name)) } }
             (hidden("key", key_of(&team.name)))
-            (hidden("etag", &team.etag))
         }
+        (cx.read_field(&subject, &team.etag))
         (text_field("description", "Description", &team.description, ""))
         (text_field("members", "Members", &team.members.join(", "), PEOPLE_HINT))
         (text_field("reviewers", "Reviewers", &team.reviewers.join(", "), "They are members too, and need the role Approve."))
         label.check {
-            input type="checkbox" name="require_reviewer" checked[team.require_reviewer];
+            input type="checkbox" name="require_reviewer" checked[require_reviewer];
             " Only its reviewers can approve changes to its flags"
         }
     })
@@ -80,6 +102,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
         let id = key_of(&team.name);
         let delete = html! {
             (hidden("key", id))
+            (hidden("etag", &team.etag))
             p { "The members of " strong { (id) } " keep their access." }
         };
         row![
@@ -152,9 +175,15 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .await
         }
         "delete" => {
+            let name = name()?;
+            let teams = all(cx).await?;
+            if let Some(team) = teams.iter().find(|team| team.name == name) {
+                cx.check_read(&team.etag, "This team has changed")?;
+            }
+
             cx.save(
                 v1::DeleteTeamRequest {
-                    name: name()?,
+                    name,
                     ..Default::default()
                 },
                 "Team deleted",

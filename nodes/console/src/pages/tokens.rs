@@ -249,7 +249,7 @@ pub fn roles_field(token: &v1::Token) -> Html {
 pub fn update_fields(token: &v1::Token) -> Html {
     html! {
         (hidden("updated", &token.name))
-        (hidden("shown_rights", &rights_text(token)))
+        (hidden(outdated::FIELD, &rights_text(token)))
         label.field {
             span { "Only in these environments" }
             input name="scope" value=(token.environments.join(", ")) placeholder="All";
@@ -380,15 +380,7 @@ pub async fn update(cx: &Context, chosen: Option<Vec<ScopedRole>>, done: &str) -
         })
         .await?;
 
-    if cx
-        .form
-        .get("shown_rights")
-        .is_some_and(|shown| shown != rights_text(&before))
-    {
-        return Err(Status::failed_precondition(
-            "Someone else has changed these roles since you opened the page. Nothing was saved. Check them, and try again.",
-        ));
-    }
+    cx.check_read(&rights_text(&before), "Someone has changed these roles")?;
 
     let given = roles::replacing(&before, &new_roles);
     let token =

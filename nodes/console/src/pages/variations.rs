@@ -1,5 +1,6 @@
 //! Generated candidate values for a flag.
 
+use featureops_proto::internal::flag::set_fields;
 use prost_types::value::Kind as ValueKind;
 use v1::variation_brief::Kind;
 
@@ -132,30 +133,26 @@ async fn save(cx: &Context) -> Result<Outcome> {
         !cx.form.all("offered").contains(name) || cx.form.all("chosen").contains(name)
     });
     let path = format!("flags/{}", key_of(&flag.name));
-    if let Some(mut current) = cx
-        .optional(v1::GetFlagRequest {
-            name: flag.name.clone(),
-        })
-        .await?
-    {
-        for (name, value) in flag
-            .variants
-            .into_iter()
-            .filter(|(name, _)| cx.form.all("chosen").contains(name))
-        {
-            current.variants.entry(name).or_insert(value);
+    let name = flag.name.clone();
+    let set = match cx.optional(v1::GetFlagRequest { name }).await? {
+        Some(mut current) => {
+            for (name, value) in flag.variants {
+                if cx.form.all("chosen").contains(&name) {
+                    current.variants.entry(name).or_insert(value);
+                }
+            }
+
+            // A write of the whole definition would bring an archived flag back.
+            let etag = current.etag.clone();
+            set_fields(current, vec!["variants".to_owned()], etag)
         }
+        None => v1::SetFlagRequest {
+            flag: Some(flag),
+            ..Default::default()
+        },
+    };
 
-        flag = current;
-    }
-
-    let set = Operation::SetFlag(v1::SetFlagRequest {
-        etag: flag.etag.clone(),
-        flag: Some(flag),
-        ..Default::default()
-    });
-
-    super::changes::submit::Change::new(cx, [set])?
+    super::changes::submit::Change::new(cx, [Operation::SetFlag(set)])?
         .submit(cx, &path, "Variants added")
         .await
 }

@@ -3,6 +3,7 @@
 use maud::{Html, ToHtml, html};
 
 use crate::context::Context;
+use crate::outdated;
 use crate::session::fingerprint;
 
 pub fn hidden(name: &str, value: &str) -> Html {
@@ -181,11 +182,12 @@ impl Context {
             .map(|problem| problem.sentence.as_str())
     }
 
-    /// The form's error, unless it stands beside one of the fields whose names start with `prefix`.
+    /// The form's error, unless it stands beside one of the fields whose names start with `prefix`, or beside [`Self::read_field`].
     pub fn unplaced_error(&self, prefix: &str) -> Option<&str> {
         self.problem
             .get()
             .filter(|problem| !problem.field.starts_with(prefix))
+            .filter(|problem| problem.field != outdated::FIELD)
             .map(|problem| problem.sentence.as_str())
     }
 

@@ -211,6 +211,21 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
+/// What the forms that resume a campaign have read. Its etag also changes with each step that it takes by itself.
+fn version(campaign: &v1::Campaign) -> String {
+    outdated::version(&(campaign.state, campaign.paused_itself))
+}
+
+/// The page's campaign, unless the form would end a pause that it did not show.
+async fn resumable(cx: &Context) -> Result<v1::Campaign> {
+    let name = cx.resource();
+    let campaign = cx.read(v1::GetCampaignRequest { name }).await?;
+    if campaign.state() == State::Paused {
+        cx.check_read(&version(&campaign), "This campaign has been paused")?;
+    }
+    Ok(campaign)
+}
+
 fn actions(cx: &Context, campaign: &v1::Campaign, flag: &v1::Flag) -> Html {
     if campaign.state() == State::Stopped || !(cx.may(Role::Edit) || cx.may(Role::Operate)) {
         return html! {};
@@ -224,6 +239,7 @@ fn actions(cx: &Context, campaign: &v1::Campaign, flag: &v1::Flag) -> Html {
     };
 
     let add = html! {
+        (cx.read_field("add", &version(campaign)))
         (ideas::fields(cx, flag, campaign, |_| false))
         p.muted {
             "They are tested in the next rounds, before any generated variants."
@@ -238,7 +254,14 @@ fn actions(cx: &Context, campaign: &v1::Campaign, flag: &v1::Flag) -> Html {
         @if may_add {
             (cx.confirm("add", "Add variants", add_style, add))
         }
-        (cx.post(if is_paused { submit("resume", "Resume", resume_style) } else { submit("pause", "Pause", "") }))
+        @if is_paused {
+            (cx.post(html! {
+                (hidden(outdated::FIELD, &version(campaign)))
+                (submit("resume", "Resume", resume_style))
+            }))
+        } @else {
+            (cx.post(submit("pause", "Pause", "")))
+        }
         (cx.confirm("stop", "Stop", "danger", html! {
             p { "The campaign and its running round end. What it shipped stays." }
         }))
@@ -372,15 +395,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .await
             .and(cx.done("Campaign paused")),
         "resume" => {
+            Box::pin(resumable(cx)).await?;
             let resume = Operation::ResumeCampaign(request);
             direct_or_request(cx, resume, "Resume a campaign", "Campaign resumed").await
         }
         "add" => {
-            let campaign = cx
-                .read(v1::GetCampaignRequest {
-                    name: cx.resource(),
-                })
-                .await?;
+            let campaign = Box::pin(resumable(cx)).await?;
             let name = cx.name("flags", &campaign.flag);
             let flag = cx.read(v1::GetFlagRequest { name }).await?;
             let ideas = ideas::submitted(cx, &flag, &campaign)?;

@@ -45,6 +45,20 @@ fn edits(change: &mut v1::ChangeRequest) -> impl Iterator<Item = &mut v1::EditFl
         })
 }
 
+/// The end of each of a request's edits. The node leaves out an end that was cancelled.
+fn ends(change: &v1::ChangeRequest) -> Vec<Option<Timestamp>> {
+    let end = |step: &v1::AskStep| match &step.request {
+        Some(Operation::EditFlag(edit)) => Some(edit.end_time),
+        _ => None,
+    };
+    change.operations.iter().filter_map(end).collect()
+}
+
+/// Cancelling a request's end leaves its etag as it is.
+fn version(change: &v1::ChangeRequest) -> String {
+    format!("{} {}", change.etag, outdated::version(&ends(change)))
+}
+
 /// The share that a request consists of.
 fn only_share(change: &mut v1::ChangeRequest) -> Option<&mut Share> {
     let is_alone = change.operations.len() == 1;
@@ -179,7 +193,8 @@ pub async fn dialog(cx: &Context, change: &v1::ChangeRequest) -> Result<Html> {
         )
     });
 
-    let ends: Vec<_> = edits(&mut change).map(|edit| edit.end_time).collect();
+    let read = version(&change);
+    let ends = ends(&change);
     let share = only_share(&mut change).cloned();
     Ok(html! {
         @if is_open {
@@ -188,7 +203,7 @@ pub async fn dialog(cx: &Context, change: &v1::ChangeRequest) -> Result<Html> {
             }
             @if is_whole {
                 (cx.confirm("move", "Amend", "", html! {
-                    (hidden("etag", &change.etag))
+                    (cx.read_field(&change.name, &read))
                     @if let Some(share) = share {
                         div.fields {
                             (cx.field("share", "Share of users (%)").kind("number").initial(text::percent_field(share.basis_points.unwrap_or(10_000))).required())
@@ -222,6 +237,15 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
             name: cx.resource(),
         })
         .await?;
+
+    let etag = change.etag.clone();
+    let has_read_etag = cx.form.raw(outdated::FIELD).split(' ').next() == Some(etag.as_str());
+    let news = if has_read_etag {
+        "Someone has cancelled or moved the end of this request".to_owned()
+    } else {
+        super::news_of(&change)
+    };
+    cx.check_read(&version(&change), &news)?;
 
     let start = submitted_time(cx, "new_time", change.apply_time)?;
     let delay_seconds = start
@@ -269,7 +293,7 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
     }
     let request = v1::SubmitChangeRequest {
         change: Some(change),
-        etag: cx.form.text("etag"),
+        etag,
         ..Default::default()
     };
 

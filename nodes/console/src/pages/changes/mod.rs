@@ -284,6 +284,20 @@ pub async fn actions(cx: &Context, change: &v1::ChangeRequest) -> Result<Html> {
     })
 }
 
+/// What has happened to a request whose etag has changed. Amending it voids its approvals.
+fn news_of(change: &v1::ChangeRequest) -> String {
+    let author = text::author(change.author.as_ref());
+    let verb = match change.state() {
+        State::Pending if change.approvals.is_empty() => {
+            return format!("The author, {author}, has changed this request");
+        }
+        State::Rejected => "rejected",
+        State::Cancelled => "withdrawn",
+        _ => "approved or changed",
+    };
+    format!("Someone has {verb} this request")
+}
+
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let (method, notice) = match cx.action() {
         "move" => return amend::save(cx).await,
@@ -311,7 +325,13 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             name: cx.resource(),
         })
         .await?;
-    let change = cx.write_method(method, request).await?;
+    let change = cx.write_method(method, request).await.map_err(|status| {
+        if outdated::is_etag_mismatch(&status) {
+            outdated::refusal(&news_of(&before))
+        } else {
+            status
+        }
+    })?;
     if cx.action() == "approve" {
         super::experiments::conclusion::keep_reason(cx, &change, &before.operations).await;
     }

@@ -99,6 +99,16 @@ impl Change {
             .is_some())
     }
 
+    /// Passes on the refusal of an outdated form, unless this very change was submitted: a second click finds what the first did.
+    pub async fn if_current(self, cx: &Context, read: Result<()>) -> Result<Self> {
+        if let Err(refusal) = read
+            && !Box::pin(self.was_submitted(cx)).await?
+        {
+            return Err(refusal);
+        }
+        Ok(self)
+    }
+
     /// Goes on to `path` if the change was applied or scheduled, and otherwise to the change.
     pub async fn submit(self, cx: &Context, path: &str, notice: &str) -> Result<Outcome> {
         let mut change = self.0;
@@ -205,6 +215,17 @@ pub async fn one(cx: &Context, operation: Operation, notice: &str) -> Result<Out
     Change::new(cx, [operation])?
         .submit(cx, &cx.path, notice)
         .await
+}
+
+/// Submits one operation from a dialog, unless `read`, the result of [`Context::check_read`], refuses the dialog.
+pub async fn one_if_current(
+    cx: &Context,
+    read: Result<()>,
+    operation: Operation,
+    notice: &str,
+) -> Result<Outcome> {
+    let change = Change::new(cx, [operation])?.if_current(cx, read).await?;
+    change.submit(cx, &cx.path, notice).await
 }
 
 /// For an operation that needs approval only sometimes: writes it directly unless this time it does.

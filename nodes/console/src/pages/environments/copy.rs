@@ -2,11 +2,14 @@
 
 use featureops_proto::internal::names as resource_names;
 
+use super::comparison::{DifferingSegments, differences};
 use crate::pages::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
 
 const REPLACE_SEGMENTS: &str = "replace_segments";
 const WITHOUT_USERS: &str = "without_users";
+const NAMED_USERS_MAX: usize = 10;
+const COPIED: &str = "Flag copied";
 
 /// What the address asks for.
 #[derive(Clone)]
@@ -46,6 +49,48 @@ impl Copying {
         Ok(users
             .filter(|(user, variant)| present.get(user) != Some(variant))
             .count())
+    }
+
+    /// Names the users who have an override only here. A copy never removes one.
+    async fn staying_users(&self, cx: &Context) -> Result<Html> {
+        let Some((here, source)) = self.both(cx).await? else {
+            return Ok(html! {});
+        };
+        let mut staying = here.forced;
+        staying.retain(|user, _| !source.forced.contains_key(user));
+        let count = text::plural(staying.len() as u64, "named user");
+        let named = staying
+            .iter()
+            .map(|(user, variant)| format!("{user} ({variant})"));
+        let named = Cut::new(named, NAMED_USERS_MAX).joined(", ");
+
+        Ok(html! {
+            @if !staying.is_empty() {
+                p {
+                    "Kept in " (cx.environment) ": " strong { (count) } " whom " (self.from) " does not name: " (named) ". "
+                    a href=(cx.url_of("flags", &self.flag)) { "Edit them on the flag's page" }
+                }
+            }
+        })
+    }
+
+    /// The flag here and its source, if one flag is copied and both exist.
+    async fn both(&self, cx: &Context) -> Result<Option<(v1::Flag, v1::Flag)>> {
+        if self.flag.is_empty() {
+            return Ok(None);
+        }
+        let here = super::flag_in(cx, &cx.environment, &self.flag).await?;
+        let source = super::flag_in(cx, &self.from, &self.flag).await?;
+        Ok(here.zip(source))
+    }
+
+    /// The parts in which the flag differs from its source now.
+    async fn present_differences(&self, cx: &Context) -> Result<Option<String>> {
+        let Some((here, source)) = self.both(cx).await? else {
+            return Ok(None);
+        };
+        let segments = DifferingSegments::between(cx, &self.from).await?;
+        Ok(differences(&here, &source, &segments))
     }
 
     fn change(&self, cx: &Context) -> Result<Change> {
@@ -118,10 +163,11 @@ async fn review(cx: &Context) -> Result<Html> {
     let preview = copying.change(cx)?.preview(cx).await?;
     let with_segments = copying.with_segments(cx, &preview).await;
     let users = copying.users_choice(cx, copying.new_users(cx).await?);
+    let staying = copying.staying_users(cx).await?;
     let note = if copying.flag.is_empty() {
         "The flags arrive turned off. Experiments, rollouts, guardrails and named users are not copied, and archived flags stay archived."
     } else {
-        "Experiments, guardrails and the kill switch are not copied."
+        "Experiments, guardrails and the kill switch are not copied. A flag that exists here keeps its labels, such as its owner."
     };
 
     Ok(cx.post(html! {
@@ -133,6 +179,7 @@ async fn review(cx: &Context) -> Result<Html> {
         }
         (change::panel(cx, &preview, false, html! {
             (users)
+            (staying)
             p.muted { (note) }
         }))
     }))
@@ -153,8 +200,20 @@ pub async fn copy(cx: &Context) -> Result<Outcome> {
     let copying = Copying::of(cx).await?;
     let (path, notice) = match copying.flag.as_str() {
         "" => ("environments".to_owned(), "Flags copied"),
-        key => (format!("flags/{key}"), "Flag copied"),
+        key => (format!("flags/{key}"), COPIED),
     };
     let done = copying.change(cx)?.confirmed(cx, &path, notice).await?;
-    Ok(done.unwrap_or_else(|_| change::outdated()))
+    let mut outcome = done.unwrap_or_else(|_| change::outdated());
+
+    // The copy has succeeded, so a failure to compare is no error.
+    if let Outcome::Done { notice, .. } = &mut outcome
+        && notice == COPIED
+        && let Ok(Some(parts)) = Box::pin(copying.present_differences(cx)).await
+    {
+        *notice = format!(
+            "{COPIED}. It still differs from {} in: {parts}",
+            copying.from
+        );
+    }
+    Ok(outcome)
 }

@@ -1,5 +1,6 @@
 //! Environments side by side, for all flags and for one.
 
+mod comparison;
 mod copy;
 mod create;
 
@@ -7,6 +8,7 @@ pub use copy::{copy, show_copy};
 pub use create::create;
 use featureops_proto::internal::names as resource_names;
 
+use self::comparison::{DifferingSegments, comparable, differences, is_same};
 use super::flags;
 use crate::pages::prelude::*;
 
@@ -46,9 +48,23 @@ async fn flag_in(cx: &Context, environment: &str, key: &str) -> Result<Option<v1
     Ok(flag.filter(|flag| !flag.archived))
 }
 
-/// Whether two flags differ in nothing that a person can set.
-fn is_same(one: &v1::Flag, other: &v1::Flag) -> bool {
-    words::flag(one) == words::flag(other)
+/// The cell of another environment's flag, in the row of the current one's.
+fn compared_cell(
+    cx: &Context,
+    flag: &v1::Flag,
+    there: Option<v1::Flag>,
+    segments: &DifferingSegments,
+) -> Html {
+    let Some(there) = there else {
+        return html! { span.muted { "Not there" } };
+    };
+    html! {
+        (flags::list::serving(cx, &there))
+        @if let Some(parts) = differences(flag, &there, segments) {
+            p { (ui::badge(Tone::Warning, "Differs")) }
+            small { "In: " (parts) }
+        }
+    }
 }
 
 pub async fn list(cx: &Context) -> Result<Page> {
@@ -61,6 +77,11 @@ pub async fn list(cx: &Context) -> Result<Page> {
     let mut all_others: Vec<&str> = others(cx).collect();
     all_others.sort_by_key(|id| *id != featureops_proto::internal::PRODUCTION);
     let (compared, not_compared) = Cut::new(all_others, OTHERS_MAX).into_parts();
+    let mut columns = Vec::new();
+    for id in &compared {
+        columns.push((*id, DifferingSegments::between(cx, id).await?));
+    }
+
     let mut rows = Vec::new();
     for flag in &found.flags {
         let key = key_of(&flag.name);
@@ -69,19 +90,9 @@ pub async fn list(cx: &Context) -> Result<Page> {
             flags::list::serving(cx, flag)
         ];
 
-        for id in &compared {
-            cells.push(match flag_in(cx, id, key).await? {
-                Some(other) if is_same(&other, flag) => flags::list::serving(cx, &other),
-                Some(other) => {
-                    let label = format!("In: {}", flags::definition::differences(flag, &other));
-                    html! {
-                        (flags::list::serving(cx, &other))
-                        p { (ui::badge(Tone::Warning, "Differs")) }
-                        small { (label) }
-                    }
-                }
-                None => html! { span.muted { "Not there" } },
-            });
+        for (id, segments) in &columns {
+            let there = flag_in(cx, id, key).await?;
+            cells.push(compared_cell(cx, flag, there, segments));
         }
 
         rows.push(cells);
@@ -164,8 +175,11 @@ pub async fn list(cx: &Context) -> Result<Page> {
 
 /// A flag's own lines. Those that one of the others lacks are marked.
 fn own_lines(flag: &v1::Flag, others: &[&v1::Flag]) -> Html {
-    let others: Vec<String> = others.iter().map(|other| words::flag(other)).collect();
-    let text = words::flag(flag);
+    let others: Vec<String> = others
+        .iter()
+        .map(|other| words::flag(&comparable(other)))
+        .collect();
+    let text = words::flag(&comparable(flag));
     let mut is_marked = vec![false; text.lines().count()];
     for other in &others {
         let diff = featureops_diff::lines(other, &text, None);
@@ -183,25 +197,22 @@ fn own_lines(flag: &v1::Flag, others: &[&v1::Flag]) -> Html {
     ui::diff(&marked)
 }
 
-fn uses_segments(flag: &v1::Flag) -> bool {
-    let mut conditions = flag.rules.iter().flat_map(|rule| &rule.conditions);
-    conditions.any(|condition| {
-        featureops_evaluation::flagd::asked(condition)
-            .next()
-            .is_some()
-    })
-}
-
 /// Another environment's flag, beside the current one's.
-fn other_card(cx: &Context, id: &str, flag: Option<&v1::Flag>, there: Option<&v1::Flag>) -> Html {
+fn other_card(
+    cx: &Context,
+    id: &str,
+    flag: Option<&v1::Flag>,
+    there: Option<&v1::Flag>,
+    segments: &DifferingSegments,
+) -> Html {
     let key = cx.key();
     let here = cx.environment.as_str();
-    let has_segments = flag.is_some_and(uses_segments);
+    let other_users = segments.of_flag(key);
     let is_equal = flag
         .zip(there)
         .is_some_and(|(one, other)| is_same(one, other));
-    let may_copy = cx.may_request(here) && (!is_equal || has_segments);
-    let same = if has_segments {
+    let may_copy = cx.may_request(here) && (!is_equal || other_users.is_some());
+    let same = if other_users.is_some() {
         "The same rules"
     } else {
         "The same"
@@ -213,8 +224,8 @@ fn other_card(cx: &Context, id: &str, flag: Option<&v1::Flag>, there: Option<&v1
             Some(_) if is_equal => p.muted { (same) " as in " (here) "." },
             Some(there) => (own_lines(there, flag.as_slice())),
         }
-        @if has_segments && there.is_some() {
-            p.muted { "Each environment has its own segments, which may hold other users." }
+        @if let (Some(users), Some(_)) = (&other_users, there) {
+            p { (ui::badge(Tone::Warning, "Differs")) " in " (users) ". Each environment has its own segments." }
         }
         div.actions {
             @if may_copy && flag.is_some() {
@@ -236,10 +247,11 @@ pub async fn of_flag(cx: &Context) -> Result<Html> {
     let flag = flag_in(cx, &cx.environment, cx.key()).await?;
     let mut elsewhere = Vec::new();
     for id in others(cx) {
-        elsewhere.push((id, flag_in(cx, id, cx.key()).await?));
+        let there = flag_in(cx, id, cx.key()).await?;
+        elsewhere.push((id, there, DifferingSegments::between(cx, id).await?));
     }
 
-    let present: Vec<&v1::Flag> = elsewhere.iter().flat_map(|(_, there)| there).collect();
+    let present: Vec<&v1::Flag> = elsewhere.iter().flat_map(|(_, there, _)| there).collect();
     let has_differences = flag
         .iter()
         .any(|flag| present.iter().any(|there| !is_same(flag, there)));
@@ -254,8 +266,8 @@ pub async fn of_flag(cx: &Context) -> Result<Html> {
         }
         div.columns {
             (card(&cx.environment, here))
-            @for (id, there) in &elsewhere {
-                (other_card(cx, id, flag.as_ref(), there.as_ref()))
+            @for (id, there, segments) in &elsewhere {
+                (other_card(cx, id, flag.as_ref(), there.as_ref(), segments))
             }
             @if elsewhere.is_empty() {
                 (card("", ui::empty("There is no other environment", html! {

@@ -40,7 +40,7 @@ pub fn exclusion_dialog(
             div.actions {
                 (cx.confirm("exclude", "Exclude segments", "", html! {
                     (hidden("flag", &experiment.flag))
-                    (hidden("etag", &experiment.etag))
+                    (cx.read_field("exclude", &experiment.etag))
                     (excluded_segments(cx, experiment, segments))
                     p {
                         "These users keep their variants, but do not count in the result. Harm to them still sets off a guardrail. The result will say that this was chosen after the start."

@@ -4,7 +4,7 @@ use featureops_analysis::{confirm, run};
 use v1::experiment::State;
 use v1::result_metric::Form;
 
-use super::create;
+use super::{create, read};
 use crate::pages::changes::submit::{self as change, Change};
 use crate::pages::prelude::*;
 use crate::pages::segments;
@@ -65,6 +65,7 @@ fn button(cx: &Context, experiment: &v1::Experiment, segment: &v1::NotableSegmen
         ..Default::default()
     };
     let content = html! {
+        (read::field(cx, "confirm", experiment))
         (ui::hidden_message("segment", &chosen))
         p {
             "A new A/B test compares " strong { (cx.variant_name(&segment.variant)) }
@@ -87,6 +88,7 @@ fn button(cx: &Context, experiment: &v1::Experiment, segment: &v1::NotableSegmen
 }
 
 pub async fn start(cx: &Context) -> Result<Outcome> {
+    Box::pin(read::check(cx)).await?;
     let found: v1::NotableSegment = cx.form.message("segment")?;
     let name = cx.resource();
     let earlier = cx.read(v1::GetExperimentRequest { name }).await?;

@@ -255,7 +255,7 @@ pub async fn show_edit(cx: &Context) -> Result<Page> {
     cx.remember_names(&flag);
     let form = cx.post(html! {
         button hidden name="action" value="check" formnovalidate {}
-        (hidden("etag", cx.form.get("etag").filter(|_| cx.posted).unwrap_or(&draft.etag)))
+        (cx.read_field(&draft.name, &draft.etag))
         (card("Goal", html! {
             (cx.field("hypothesis", "Hypothesis").initial(&draft.hypothesis))
             (metric_field(cx, if cx.posted { cx.form.raw("metric") } else { &draft.primary_metric }).await?)

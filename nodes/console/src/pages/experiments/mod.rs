@@ -13,6 +13,7 @@ pub mod over_time;
 mod phases;
 mod policy;
 pub mod query;
+mod read;
 mod results;
 mod segments;
 mod setup;
@@ -161,8 +162,9 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     match cx.action() {
         "start" => {
             let autonomy = cx.form.choice("autonomy");
-            change::one(
+            change::one_if_current(
                 cx,
+                Box::pin(read::check(cx)).await,
                 Operation::StartExperiment(v1::StartExperimentRequest {
                     name,
                     autonomy,
@@ -210,8 +212,9 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             };
 
             let serve = Some(shipped.shipped_variant);
-            change::one(
+            change::one_if_current(
                 cx,
+                Box::pin(read::check(cx)).await,
                 Operation::StopExperiment(v1::StopExperimentRequest {
                     name,
                     serve,
@@ -231,7 +234,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 
             cx.done_at("experiments", "Draft discarded")
         }
-        "weights" | "layer" => traffic::act(cx).await,
+        read::SPLIT | "layer" => traffic::act(cx).await,
         "close" | "add-metric" | "exclude" => adjust::act(cx).await,
         "confirm" => confirm::start(cx).await,
         "conclude" => conclusion::save(cx).await,
@@ -306,6 +309,7 @@ fn actions(
         }
         @match experiment.state() {
             State::Draft => (cx.confirm("start", "Start experiment", "primary", html! {
+                (read::field(cx, "start", experiment))
                 p { "Users in " strong { (cx.environment) } " are assigned from now on." }
                 @for metric in metrics.iter().filter(|metric| key_of(&metric.name) == experiment.primary_metric) {
                     p { "The goal is " (super::metrics::with_direction(cx, metric)) "." }
@@ -326,8 +330,14 @@ fn actions(
                     p { "To take the variants away, use the flag's kill switch, or stop the experiment." }
                 }))
             }
-            State::Paused if cx.requires_approval => (cx.confirm("start", "Resume", "", change::reason(cx))),
-            State::Paused => (cx.post(submit("start", "Resume", ""))),
+            State::Paused if cx.requires_approval => (cx.confirm("start", "Resume", "", html! {
+                (read::field(cx, "start", experiment))
+                (change::reason(cx))
+            })),
+            State::Paused => (cx.post(html! {
+                (read::field(cx, "start", experiment))
+                (submit("start", "Resume", ""))
+            })),
             _ => {},
         }
         @if matches!(experiment.state(), State::Running | State::Paused) {

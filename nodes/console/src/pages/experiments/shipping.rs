@@ -149,6 +149,7 @@ pub fn dialog(
     });
 
     cx.confirm("ship", "Ship a variant", if winner.is_some() { "primary" } else { "" }, html! {
+        (super::read::field(cx, "ship", experiment))
         p {
             @if winner.is_none() {
                 "No variant has won yet. "

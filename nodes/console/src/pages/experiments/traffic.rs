@@ -1,5 +1,6 @@
 //! Sets a running experiment's split, or its share of a layer, by hand.
 
+use super::read;
 use crate::pages::changes::submit as change;
 use crate::pages::prelude::*;
 
@@ -8,7 +9,8 @@ pub fn dialogs(cx: &Context, experiment: &v1::Experiment) -> Html {
         return html! {};
     };
     html! {
-        (cx.confirm("weights", "Set split", "", html! {
+        (cx.confirm(read::SPLIT, "Set split", "", html! {
+            (read::field(cx, read::SPLIT, experiment))
             div.fields {
                 @for (index, (variant, weight)) in allocation.variants.iter().zip(&allocation.weights_basis_points).enumerate() {
                     (cx.field(&format!("weight{index}"), &format!("{} (%)", cx.variant_name(variant))).kind("number").initial(text::percent_field(*weight)).required())
@@ -23,6 +25,7 @@ pub fn dialogs(cx: &Context, experiment: &v1::Experiment) -> Html {
         }))
         @if !experiment.layer.is_empty() {
             (cx.confirm("layer", "Set share of layer", "", html! {
+                (read::field(cx, "layer", experiment))
                 (cx.field("share", &format!("Share of {} (%)", experiment.layer)).kind("number").initial(text::percent_field(experiment.layer_share_basis_points)).required())
                 (change::reason(cx))
             }))
@@ -32,6 +35,7 @@ pub fn dialogs(cx: &Context, experiment: &v1::Experiment) -> Html {
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let name = cx.resource();
+    let checked = Box::pin(read::check(cx)).await;
     let share = |field: &str| Ok(basis_points(cx.form.number(field)?.unwrap_or_default()));
     if cx.action() == "layer" {
         let request = v1::SetLayerShareRequest {
@@ -40,7 +44,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             ..Default::default()
         };
 
-        return change::one(cx, Operation::SetLayerShare(request), "Share saved").await;
+        let operation = Operation::SetLayerShare(request);
+        return change::one_if_current(cx, checked, operation, "Share saved").await;
     }
 
     let fields = (0..64)
@@ -57,7 +62,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 ..Default::default()
             };
 
-            change::one(cx, Operation::SetAllocation(request), "Split saved").await
+            let operation = Operation::SetAllocation(request);
+            change::one_if_current(cx, checked, operation, "Split saved").await
         }
         total => Err(invalid(
             "weight",

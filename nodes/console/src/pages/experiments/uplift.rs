@@ -95,6 +95,7 @@ fn target_button(cx: &Context, experiment: &v1::Experiment, suggested: &[v1::Rul
     html! {
         @if cx.may(Role::Edit) && experiment.external.is_none() {
             (cx.confirm("target", "Serve these rules", "primary", html! {
+                (super::read::field(cx, "target", experiment))
                 (ui::hidden_message("rules", &reviewed))
                 p {
                     @if experiment.end_time.is_none() {
@@ -116,6 +117,7 @@ fn target_button(cx: &Context, experiment: &v1::Experiment, suggested: &[v1::Rul
 
 /// Adds the rules that the dialog showed to the flag, and ends the experiment.
 pub async fn target(cx: &Context) -> Result<Outcome> {
+    Box::pin(super::read::check(cx)).await?;
     let suggested = cx.form.message::<v1::Flag>("rules")?.rules;
     let experiment = cx
         .read(v1::GetExperimentRequest {

@@ -20,6 +20,13 @@ pub fn restore_link(cx: &Context, flag: &v1::Flag) -> Html {
     link(cx, flag, "restore", "Restore", "quiet")
 }
 
+/// For an editor, whose input would be lost if its page were left.
+pub fn restore_in_new_tab(cx: &Context) -> Html {
+    html! {
+        a.button.primary target="_blank" href=(bulk::url(cx, "restore", cx.key())) { "Restore in a new tab" }
+    }
+}
+
 fn link(cx: &Context, flag: &v1::Flag, action: &str, label: &str, style: &str) -> Html {
     html! {
         @if cx.may_request(&cx.environment) {

@@ -21,7 +21,7 @@ pub fn show(cx: &Context, flag: &v1::Flag) -> Html {
                         (changes::submit::reason(cx))
                     }))
                     (cx.confirm("rename", "Rename a variant", "", html! {
-                        (hidden("etag", &flag.etag))
+                        (cx.read_field("rename", &flag.etag))
                         p {
                             "Users keep their values. Code that reads the variant's name gets the new one, and past usage stays under the old one."
                         }
@@ -96,6 +96,7 @@ fn uses(flag: &mut v1::Flag) -> Vec<&mut String> {
         .default_variant
         .iter_mut()
         .chain(&mut flag.safe_variant)
+        .chain(&mut flag.off_variant)
         .chain(flag.forced.values_mut())
         .collect();
 

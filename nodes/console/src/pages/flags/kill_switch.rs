@@ -47,7 +47,24 @@ pub async fn turn_on(cx: &Context) -> Result<Outcome> {
     cx.save(trip, "The kill switch is on").await
 }
 
+/// A flag's etag covers its rules, but not what stops them.
+fn version(flag: &v1::Flag) -> String {
+    outdated::version(&(&flag.etag, &flag.trip))
+}
+
+/// For a dialog that submits to [`undo`].
+pub fn read_field(cx: &Context, flag: &v1::Flag) -> Html {
+    cx.read_field("resume", &version(flag))
+}
+
 pub async fn undo(cx: &Context) -> Result<Outcome> {
+    let name = cx.resource();
+    let flag = cx.read(v1::GetFlagRequest { name }).await?;
+    let read = cx.check_read(
+        &version(&flag),
+        "This flag has been edited, resumed or stopped again",
+    );
+
     let resume = Operation::ResumeFlag(v1::ResumeFlagRequest {
         name: cx.resource(),
         reason: cx.form.text("reason"),
@@ -60,7 +77,7 @@ pub async fn undo(cx: &Context) -> Result<Outcome> {
     } else {
         "Flag resumed"
     };
-    Box::pin(change::one(cx, resume, notice)).await
+    Box::pin(change::one_if_current(cx, read, resume, notice)).await
 }
 
 /// With the warnings of its review. If the caller cannot have one, the node is asked when they press the button.
@@ -101,6 +118,7 @@ fn undo_dialog(cx: &Context, flag: &v1::Flag, style: &str, warnings: Option<Vec<
     html! {
         @if cx.may(Role::Operate) || may_only_request {
             (cx.confirm("resume", label, style, html! {
+                (read_field(cx, flag))
                 @if is_on(flag) {
                     (hidden("stop", "kill-switch"))
                 }

@@ -162,10 +162,7 @@ pub fn act(cx: &Context) -> BoxFuture<'_, Result<Outcome>> {
                 "Scheduled change cancelled",
             ))
         }
-        (_, "team") => Box::pin(async move {
-            super::teams::assign(cx, vec![cx.key().to_owned()], String::new()).await?;
-            cx.done("Team saved")
-        }),
+        (_, "team") => Box::pin(super::teams::save_of_flag(cx)),
         (_, "duplicate") => Box::pin(copy_and_rename::duplicate(cx)),
         (_, "rename") => Box::pin(copy_and_rename::rename(cx)),
         (_, "autonomy") => Box::pin(async move {

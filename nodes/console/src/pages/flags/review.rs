@@ -1,8 +1,8 @@
 //! The step between editing a flag and saving it: the review, the predicted impact and conflicts.
 
 use featureops_proto::internal::flag::{FIELDS, copy, definition, differing, set_fields};
-use featureops_text::three_way::{self, Merged, Sides};
 
+use super::archive;
 use super::rule_form::RuleForm;
 use crate::form::edited_meanwhile;
 use crate::pages::changes::amend;
@@ -14,8 +14,10 @@ const DIFF_CONTEXT_LINES: usize = 2;
 /// Applies an editor's fields to the flag that it was opened with.
 pub type Edit = fn(&Context, v1::Flag) -> Result<v1::Flag>;
 
-/// The current flag with what the user changed in the form, and the edits of others that this would replace.
-fn draft(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Merged<v1::Flag>> {
+/// The write of what the user changed in the form, which the node merges with other people's edits. `None` if it changes nothing.
+///
+/// It has the present etag, which lets it replace a conflicting edit. So only submit it after a review of that very version.
+fn operation(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Option<Operation>> {
     let carried = |field: &str| -> Result<v1::Flag> {
         let written: v1::Flag = cx.form.message(field)?;
         let mut flag = current.clone();
@@ -46,32 +48,17 @@ fn draft(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Merged<v1::Flag
         }
     }
 
-    let sides = Sides {
-        base: &base,
-        edited: &edited,
-        current,
-    };
-    Ok(three_way::flag(sides, &differing(&base, &edited)))
-}
-
-/// Writes only the fields that differ, so that a scheduled change leaves the others as they are by then.
-fn operation(current: &v1::Flag, draft: v1::Flag) -> Option<Operation> {
-    let paths = differing(current, &draft);
-    if paths.is_empty() {
-        return None;
+    // Only the edited fields are named, so that a scheduled change leaves the others as they are by then.
+    let paths = differing(&base, &edited);
+    let unsaved = differing(current, &edited);
+    if !paths.iter().any(|path| unsaved.contains(path)) {
+        return Ok(None);
     }
-    let flag = v1::Flag {
-        flag_version: 0,
-        update_time: None,
-        allocation: None,
-        ..draft
-    };
 
-    Some(Operation::SetFlag(set_fields(
-        flag,
-        paths,
-        current.etag.clone(),
-    )))
+    Ok(Some(Operation::SetFlag(v1::SetFlagRequest {
+        base: Some(definition(&base)),
+        ..set_fields(definition(&edited), paths, current.etag.clone())
+    })))
 }
 
 /// The write and, if the review was given an end, the operation that takes it back then.
@@ -167,10 +154,13 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
             name: cx.resource(),
         })
         .await?;
+    if current.archived {
+        return Ok(Outcome::Show(html! {}));
+    }
 
     let has_end = !cx.form.raw("end_time").is_empty();
     let mut notice = "Changes saved";
-    let operations = match draft(cx, &current, edit).map(|draft| operation(&current, draft.value)) {
+    let operations = match operation(cx, &current, edit) {
         Ok(Some(write)) => with_end(cx, write)?,
         Ok(None) if has_end || !cx.form.raw("apply_time").is_empty() => {
             if has_end {
@@ -227,7 +217,9 @@ pub async fn editor(
     aside: Html,
 ) -> Result<Html> {
     let base = base_field(cx, current).await?;
-    let is_editable = cx.may_request(&cx.environment) && !current.archived;
+
+    // A browser does not send disabled fields, so a form stays enabled if its flag is archived while it is open.
+    let is_editable = cx.may_request(&cx.environment) && (!current.archived || cx.is_editing());
 
     // The editor of a request opens with that request's edits.
     let is_unedited = !cx.is_editing() && cx.form.get(amend::PARAMETER).is_none();
@@ -270,6 +262,7 @@ pub async fn editor(
 /// The review, if one was asked for. Call it before rendering the fields, which show its errors.
 pub async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Html {
     match cx.action() {
+        _ if cx.is_editing() && current.archived => archived_meanwhile(cx),
         "review" | "save" if cx.is_editing() => try_panel(cx, current, edit)
             .await
             .unwrap_or_else(|error| cx.reject(&error)),
@@ -277,9 +270,24 @@ pub async fn panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Html {
     }
 }
 
+/// Stands in place of the review. Restoring has a review of its own, so it opens beside the editor.
+fn archived_meanwhile(cx: &Context) -> Html {
+    html! {
+        section #review .banner.warning role="alert" tabindex="-1" {
+            h2 { "Someone has archived this flag since you opened the page" }
+            div.stack {
+                p { "Nothing was saved, and your input is kept. To save it, restore the flag first." }
+                div.actions {
+                    (archive::restore_in_new_tab(cx))
+                    button name="action" value="review" data-on-return { "Review again" }
+                }
+            }
+        }
+    }
+}
+
 async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Html> {
-    let draft = draft(cx, current, edit)?;
-    let Some(operation) = operation(current, draft.value) else {
+    let Some(operation) = operation(cx, current, edit)? else {
         if let Some(operation) = restoring(cx, current).await? {
             let ends = movable_ends(cx).await?;
             let more = html! {
@@ -312,7 +320,7 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Html>
             @if opened_etag.is_empty() {
                 (ui::banner(Tone::Warning, "This flag may have changed since your request", "The form shows your request as you made it. Saving replaces the lines marked -, so add the ones that you want to keep and review again."))
             } @else {
-                (edited_meanwhile("flag", &draft.conflicts))
+                (edited_meanwhile("flag", &preview))
             }
             @if let Some(review) = &preview.review {
                 (ui::diff(&review.diff))

@@ -74,6 +74,7 @@ pub async fn start_form(cx: &Context, flag: &v1::Flag) -> Result<Html> {
         .iter()
         .map(|metric| (key_of(&metric.name), cx.metric_name(key_of(&metric.name))));
     Ok(cx.post(html! {
+        (cx.read_field("rollout-start", &flag.etag))
         @if standing.is_empty() {
             p {
                 "No traces of requests arrive in " (cx.environment) ". Choose a metric to watch instead, or "
@@ -114,8 +115,22 @@ pub fn state_badge(rollout: &v1::Rollout) -> Html {
     }
 }
 
-pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Html {
-    let button = |action: &str, label: &str| cx.post(submit(action, label, ""));
+/// Whether a person or a guardrail has stopped the rollout's progress.
+fn can_resume(rollout: &v1::Rollout) -> bool {
+    match rollout.state() {
+        State::Paused => true,
+        State::Running => is_stepped_back(rollout),
+        _ => false,
+    }
+}
+
+/// What the forms that let a rollout go on have read: which rollout it is, and what has stopped it.
+fn version(rollout: &v1::Rollout) -> String {
+    let breaches = rollout.course.as_ref().map_or(0, |course| course.breaches);
+    outdated::version(&(rollout.start_time, rollout.state, breaches))
+}
+
+pub fn buttons(cx: &Context, flag: &v1::Flag, rollout: &v1::Rollout) -> Html {
     let awaited = rollout
         .stages
         .iter()
@@ -134,13 +149,17 @@ pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Html {
         @if cx.may(Role::Edit) || cx.may(Role::Operate) {
             div.actions {
                 @if rollout.state() == State::Running {
-                    (button("rollout-pause", "Pause rollout"))
+                    (cx.post(submit("rollout-pause", "Pause rollout", "")))
                 }
-                @if rollout.state() == State::Paused || (rollout.state() == State::Running && is_stepped_back(rollout)) {
-                    (button("rollout-resume", "Resume rollout"))
+                @if can_resume(rollout) {
+                    (cx.post(html! {
+                        (hidden(outdated::FIELD, &version(rollout)))
+                        (submit("rollout-resume", "Resume rollout", ""))
+                    }))
                 }
                 @if rollout.undone.is_some() && cx.may(Role::Operate) {
                     (cx.confirm("resume", "Resume", "primary", html! {
+                        (kill_switch::read_field(cx, flag))
                         p { "The rollout starts again from its first stage." }
                         (consequences::reversible_shown())
                         (cx.field("reason", "Reason").required())
@@ -148,6 +167,7 @@ pub fn buttons(cx: &Context, rollout: &v1::Rollout) -> Html {
                 }
                 @if rollout.state() != State::RolledBack {
                     (cx.confirm("rollout-advance", &advance, advance_style, html! {
+                        (hidden(outdated::FIELD, &version(rollout)))
                         (hidden("seen", &rollout.basis_points.to_string()))
                         p {
                             "The next stage starts now"
@@ -313,7 +333,7 @@ pub async fn show(cx: &Context, flag: &v1::Flag) -> Result<Html> {
                         small { "Earlier rules keep their users." }
                     }
                 }
-                (buttons(cx, &rollout))
+                (buttons(cx, flag, &rollout))
             }
             (progress(cx, &rollout))
         }
@@ -367,7 +387,12 @@ async fn start(cx: &Context, name: String) -> Result<Outcome> {
     };
 
     let new = || change::Change::new(cx, [Operation::StartRollout(request.clone())]);
-    let preview = match new()?.confirmed(cx, &cx.path, "Rollout started").await {
+    let name = cx.resource();
+    let flag = cx.read(v1::GetFlagRequest { name }).await?;
+    let read = cx.check_read(&flag.etag, "This flag has changed");
+    let current = new()?.if_current(cx, read).await?;
+
+    let preview = match current.confirmed(cx, &cx.path, "Rollout started").await {
         Ok(Ok(done)) => return Ok(done),
         Ok(Err(preview)) => preview,
         // A second click finds the rollout that the first one started.
@@ -419,6 +444,14 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         "rollout-cancel" => (Action::Cancel, "Rollout cancelled"),
         _ => return unknown_action(),
     };
+
+    // Both would end a pause. A rollout that has moved on meanwhile is refused for its share.
+    if matches!(action, Action::Resume | Action::Advance) {
+        let rollout = Box::pin(of_flag(cx, cx.key())).await?;
+        if can_resume(&rollout) {
+            cx.check_read(&version(&rollout), "This rollout has been paused")?;
+        }
+    }
 
     let reason = cx.form.text("reason");
     let basis_points = cx.form.raw("seen").parse().ok();

@@ -508,7 +508,7 @@ fn share_fields(cx: &Context, flag: &v1::Flag, rule: &RuleForm, index: usize) ->
         (ui::field_error(error))
         label.field {
             span { "Split by" }
-            input name=(name("by")) value=(rule.attribute) placeholder="The user. Or an attribute, as accountId";
+            input name=(name("by")) value=(rule.attribute) placeholder="As before, or else the user. Or, as: accountId";
         }
     }
 }

@@ -164,11 +164,17 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         entries: sheet.entries.clone(),
         ..Default::default()
     };
-    if cx.action() != "import" || sheet.entries.is_empty() {
-        let found = rehearse(cx, request).await?;
-        return Ok(Outcome::Show(
-            html! { div.narrow { (review(cx, &sheet, &found)) } },
-        ));
+    let found = rehearse(cx, request.clone()).await?;
+    let is_confirmed = cx.action() == "import" && !sheet.entries.is_empty();
+    if !is_confirmed || !cx.has_read(&version(&found)) && replaces_results(&found) {
+        return Ok(Outcome::Show(html! {
+            div.narrow {
+                @if is_confirmed {
+                    (ui::error(&outdated::refusal("The import of this name has changed")))
+                }
+                (review(cx, &sheet, &found))
+            }
+        }));
     }
 
     let stored = cx.write(request).await?;
@@ -179,6 +185,16 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             text::plural(stored.experiments.into(), "experiment")
         ),
     )
+}
+
+/// What the review says about the earlier import of the same name.
+fn version(found: &v1::MemoryOverlap) -> String {
+    outdated::version(&(&found.removed, &found.changed))
+}
+
+fn replaces_results(found: &v1::MemoryOverlap) -> bool {
+    let mut replaced = found.removed.iter().chain(&found.changed);
+    replaced.any(|experiments| experiments.count > 0)
 }
 
 async fn rehearse(cx: &Context, mut request: v1::ImportMemoryRequest) -> Result<v1::MemoryOverlap> {
@@ -227,6 +243,7 @@ fn review(cx: &Context, sheet: &Sheet, found: &v1::MemoryOverlap) -> Html {
                     @for name in ["source", "sheet", "decimal", "first"] {
                         (hidden(name, cx.form.raw(name)))
                     }
+                    (hidden(outdated::FIELD, &version(found)))
                     (crate::consequences::all_shown())
                     div.actions { (submit("import", &format!("Import {experiments}"), "primary")) }
                 }))

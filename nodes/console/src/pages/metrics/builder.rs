@@ -160,7 +160,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
     };
     let metrics = super::all(cx).await?;
     let form = cx.editor("check", html! {
-        (hidden("etag", if cx.is_editing() { cx.form.raw("etag") } else { &metric.etag }))
+        (cx.read_field("metric", &metric.etag))
         (known.suggestions())
         (ui::suggestions("events", events.iter().take(200).map(|event| &event.name)))
         (ui::suggestions("metrics", metrics.iter().map(|other| key_of(&other.name))))

@@ -3,8 +3,6 @@
 mod named;
 mod upload;
 
-use featureops_text::three_way::{self, Conflict, Sides};
-
 use super::changes::amend;
 use super::changes::submit::{self as change, Change};
 use super::conditions::{self, ConditionForm, Known};
@@ -227,8 +225,14 @@ struct Edit {
     operations: Vec<Operation>,
     /// How the lists were read.
     notes: Vec<String>,
-    /// The edits of others that it replaces.
-    conflicts: Vec<Conflict>,
+}
+
+/// Whether two segments have the same definition.
+fn is_same(one: &v1::Segment, other: &v1::Segment) -> bool {
+    one.clauses == other.clauses
+        && one.description == other.description
+        && one.owner == other.owner
+        && one.tags == other.tags
 }
 
 fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
@@ -267,18 +271,15 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
         description: cx.form.text_or_kept("description", &opened.description),
         ..opened
     };
-    let merged = three_way::segment(Sides {
-        base: &base,
-        edited: &edited,
-        current: stored,
-    });
-    let draft = merged.value;
 
     let mut operations = Vec::new();
     let mut notes = Vec::new();
-    if draft != *stored {
+    let is_new = stored.name.is_empty();
+    if is_new || !is_same(&edited, &base) && !is_same(&edited, stored) {
+        // The node merges it with other people's edits. With the present etag, it replaces those that conflict with it.
         operations.push(Operation::SetSegment(v1::SetSegmentRequest {
-            segment: Some(draft),
+            segment: Some(edited),
+            base: (!is_new).then_some(base),
             etag: if cx.action() == "save" {
                 cx.form.text("reviewed_etag")
             } else {
@@ -310,7 +311,6 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
         key,
         operations,
         notes,
-        conflicts: merged.conflicts,
     })
 }
 
@@ -337,7 +337,6 @@ async fn review(cx: &Context, stored: &v1::Segment) -> Result<Html> {
         key,
         operations,
         notes,
-        conflicts,
     } = edit(cx, stored)?;
 
     if operations.is_empty() {
@@ -351,7 +350,7 @@ async fn review(cx: &Context, stored: &v1::Segment) -> Result<Html> {
     let more = html! {
         (hidden("reviewed_etag", &stored.etag))
         @if cx.form.message::<v1::Segment>("base")?.etag != stored.etag {
-            (edited_meanwhile("segment", &conflicts))
+            (edited_meanwhile("segment", &preview))
         }
         (ui::bullets(&notes))
     };
