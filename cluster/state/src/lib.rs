@@ -70,7 +70,7 @@ pub use experiments::view::{ArmTotals, ExperimentView, OwnerView};
 pub use feature_levels::{FEATURE_LEVEL, ROLLING_LEVEL, check_known as check_feature_level};
 pub use featureops_proto::initial_weights;
 pub use featureops_proto::log::Reply;
-pub use flags::earlier_splits::nest_shares;
+pub use flags::draws;
 pub use flags::environments::{MAX_ENVIRONMENTS, MAX_IMPORT_BYTES};
 pub use flags::named_users::NamedUsers;
 pub use flags::relays;

@@ -2,6 +2,8 @@
 //!
 //! With two variants, every share is a prefix of one order. A smaller share is therefore always part of a larger one,
 //! whichever shares came between them.
+//!
+//! Old log entries replay through this file, so its results must not change.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +12,7 @@ use featureops_proto::v1::{Run, Split};
 use crate::experiments::allocation::{BUCKETS, MAX_RUNS};
 
 /// Basis points by variant, without the variants that have none.
-pub(super) type Weights<'a> = BTreeMap<&'a str, u32>;
+pub(crate) type Weights<'a> = BTreeMap<&'a str, u32>;
 
 /// Consecutive buckets that serve one variant.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,9 +24,9 @@ struct Range<'a> {
 
 /// The variant of each of the 10,000 buckets. Neighboring ranges have different variants.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct BucketMap<'a>(Vec<Range<'a>>);
+pub(crate) struct BucketMap<'a>(Vec<Range<'a>>);
 
-pub(super) fn weights(split: &Split) -> Weights<'_> {
+pub(crate) fn weights(split: &Split) -> Weights<'_> {
     let served = split
         .variants
         .iter()
@@ -55,7 +57,7 @@ impl<'a> BucketMap<'a> {
     }
 
     /// The map that a split serves.
-    pub(super) fn of(split: &'a Split) -> Option<Self> {
+    pub(crate) fn of(split: &'a Split) -> Option<Self> {
         if split.runs.is_empty() {
             return Self::in_listed_order(split);
         }
@@ -67,12 +69,12 @@ impl<'a> BucketMap<'a> {
     }
 
     /// The map of a split that starts from nothing.
-    pub(super) fn in_listed_order(split: &'a Split) -> Option<Self> {
+    pub(crate) fn in_listed_order(split: &'a Split) -> Option<Self> {
         let entries = split.variants.iter();
         Self::new(entries.map(|entry| (entry.variant.as_str(), entry.weight_basis_points)))
     }
 
-    pub(super) fn weights(&self) -> Weights<'a> {
+    pub(crate) fn weights(&self) -> Weights<'a> {
         let mut weights = Weights::new();
         for range in &self.0 {
             *weights.entry(range.variant).or_default() += range.end - range.start;
@@ -81,12 +83,12 @@ impl<'a> BucketMap<'a> {
     }
 
     /// Whether one variant has every bucket.
-    pub(super) const fn is_undivided(&self) -> bool {
+    pub(crate) const fn is_undivided(&self) -> bool {
         self.0.len() == 1
     }
 
     /// The map for other weights, if this one determines it: any share of its two variants, or else its own weights.
-    pub(super) fn at(&self, wanted: &Weights<'_>) -> Option<Self> {
+    pub(crate) fn at(&self, wanted: &Weights<'_>) -> Option<Self> {
         let present = self.weights();
         if present == *wanted {
             return Some(self.clone());
@@ -135,7 +137,7 @@ impl<'a> BucketMap<'a> {
     }
 
     /// Whether buckets pass only from variants that shrink to variants that grow. No map for those weights moves fewer.
-    pub(super) fn moves_fewest_to(&self, next: &BucketMap<'_>) -> bool {
+    pub(crate) fn moves_fewest_to(&self, next: &BucketMap<'_>) -> bool {
         let before = self.weights();
         let after = next.weights();
         let growth = |variant: &str| after.get(variant).cmp(&before.get(variant));
@@ -150,7 +152,7 @@ impl<'a> BucketMap<'a> {
     }
 
     /// The map as a split stores it. `None` if the split lacks a variant, or clients would refuse so many runs.
-    pub(super) fn runs_in(&self, split: &Split) -> Option<Vec<Run>> {
+    pub(crate) fn runs_in(&self, split: &Split) -> Option<Vec<Run>> {
         if self.0.len() > MAX_RUNS {
             return None;
         }

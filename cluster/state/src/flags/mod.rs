@@ -5,6 +5,7 @@ pub(crate) mod bucket_order;
 pub(crate) mod carried;
 pub(crate) mod dependency_graph;
 pub(crate) mod display_names;
+pub mod draws;
 pub(crate) mod environments;
 pub(crate) mod held_variants;
 pub(crate) mod intents;
