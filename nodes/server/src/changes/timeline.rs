@@ -13,6 +13,7 @@ use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::timeline_step::Served;
 use featureops_proto::v1::{ChangeRequest, ChangeReview, Condition, Flag, Schedule, TimelineStep};
 use featureops_state::State;
+use featureops_state::changes::is_end;
 use featureops_text::format::{capitalized, key_of, value_text};
 use featureops_text::internal::cut::Cut;
 use featureops_text::words;
@@ -447,8 +448,37 @@ fn add_steps<'c>(
     left_out
 }
 
+/// Takes out of a scheduled change's operations each end that someone has cancelled, so that amending it does not bring one back.
+fn drop_cancelled_ends(
+    change: &mut ChangeRequest,
+    state: &State,
+    environment: &str,
+    record: &ChangeRecord,
+) {
+    if change.state() != featureops_proto::v1::change_request::State::Scheduled {
+        return;
+    }
+    let ends = record.schedules.iter().filter(|name| is_end(name));
+    let ending_flags: BTreeSet<String> = ends
+        .filter_map(|name| state.schedule(environment, key_of(name)))
+        .filter(|end| end.finish_time.is_none())
+        .map(|end| end.flag)
+        .collect();
+
+    change
+        .operations
+        .retain_mut(|step| match &mut step.request {
+            Some(Operation::EditFlag(edit)) if !ending_flags.contains(key_of(&edit.name)) => {
+                edit.end_time = None;
+                edit.edit.is_some()
+            }
+            _ => true,
+        });
+}
+
 /// Replaces a stored timeline with today's, which has the steps that others have scheduled since.
 pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, record: &ChangeRecord) {
+    drop_cancelled_ends(change, state, environment, record);
     let Some(mut review) = change.review.clone() else {
         return;
     };

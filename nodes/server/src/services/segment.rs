@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_api::rpc::segment_service_server::SegmentService;
+use featureops_core::access::grant::{check, granted};
 use featureops_core::definition::segment as definition;
 use featureops_core::page::Page;
 use featureops_core::publish::view::View;
@@ -20,7 +21,7 @@ use featureops_proto::v1::{
     ListSegmentsResponse, Segment, SetSegmentRequest, TestSegmentRequest, TestSegmentResponse,
     UpdateSegmentUnitsRequest, UpdateSegmentUnitsResponse,
 };
-use featureops_proto::{Collection, id_of};
+use featureops_proto::{Collection, environment_of, id_of};
 use featureops_serving::host::Host;
 use featureops_state::{MAX_SEGMENT_UNITS_CHANGED, State};
 use prost::Message as _;
@@ -53,7 +54,7 @@ impl SegmentService for Segments {
         let (_, extensions, request) = request.into_parts();
         let sight = Sight::of(&extensions);
         let environment = super::parent(&request.parent)?;
-        let page = Page::of(
+        let paging = Page::of(
             request.page_size,
             &request.page_token,
             &["segments", environment],
@@ -70,13 +71,36 @@ impl SegmentService for Segments {
             })
         };
 
-        let (segments, next_page_token) = page.read(read, |segment| {
+        let (segments, next_page_token) = paging.read(read, |segment| {
             id_of(&segment.name, Collection::Segments).to_owned()
         });
-        Ok(Response::new(ListSegmentsResponse {
+        let mut page = ListSegmentsResponse {
             segments,
             next_page_token,
-        }))
+            differing: Vec::new(),
+        };
+        if request.compare_with.is_empty() {
+            return Ok(Response::new(page));
+        }
+
+        let here = environment.to_owned();
+        let other = environment_of(&request.compare_with)
+            .map_err(refusal::bad_name("compare_with"))?
+            .to_owned();
+        check(granted(&extensions), &other, "")?;
+
+        // Lists can be long.
+        super::report(&self.0, move |host| {
+            let state = host.replica.copy();
+            for segment in &page.segments {
+                let id = id_of(&segment.name, Collection::Segments);
+                if !state.is_same_segment(id, [&here, &other]) {
+                    page.differing.push(id.to_owned());
+                }
+            }
+            Ok(page)
+        })
+        .await
     }
 
     async fn set_segment(&self, request: Request<SetSegmentRequest>) -> Reply<Segment> {

@@ -213,7 +213,7 @@ async fn a_segment_is_served_from_its_write_on_and_after_a_restart() {
     let page = ListSegmentsRequest {
         parent: "environments/test".into(),
         page_size: 1,
-        page_token: String::new(),
+        ..Default::default()
     };
 
     let first = client

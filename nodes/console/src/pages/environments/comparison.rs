@@ -12,7 +12,8 @@ use crate::pages::prelude::*;
 const SEGMENTS_PER_PAGE: i32 = 1_000;
 const NAMED_SEGMENTS_MAX: usize = 3;
 
-/// The flag without what an environment keeps for itself when the flag is copied there: its hashes, and the ids of its rules.
+/// The flag without what an environment keeps for itself when the flag is copied there: how its splits choose users, and
+/// the numbers of its rules.
 pub fn comparable(flag: &v1::Flag) -> v1::Flag {
     let mut plain = flag.clone();
     if off_variant(flag) == implied_off_variant(flag) {
@@ -29,8 +30,11 @@ pub fn comparable(flag: &v1::Flag) -> v1::Flag {
             }
         }
 
-        if let Some(Serve::Split(split)) = &mut rule.serve
-            && let Some(hashing) = split.hashing.take()
+        let Some(Serve::Split(split)) = &mut rule.serve else {
+            continue;
+        };
+        split.variants.sort_by_key(|part| part.variant.clone());
+        if let Some(hashing) = split.hashing.take()
             && split.attribute.is_empty()
             && hashing.attributes != ["targetingKey"]
         {
