@@ -300,6 +300,35 @@ fn only_the_state_machine_and_the_upgrade_ask_for_the_feature_level() {
     );
 }
 
+/// The source files, without tests, that are below `folder` and contain `text`.
+fn sources_with(folder: &str, text: &str) -> Vec<String> {
+    let sources = tracked().into_iter().filter(|path| {
+        is(path, "rs") && path.starts_with(folder) && !path.to_string_lossy().contains("tests")
+    });
+    sources
+        .filter(|path| {
+            let source = std::fs::read_to_string(root().join(path)).unwrap();
+            source.contains(text)
+        })
+        .map(|path| path.display().to_string())
+        .collect()
+}
+
+#[test]
+fn only_one_file_knows_how_an_audience_rule_is_named() {
+    assert_eq!(
+        sources_with("", "\"outside-"),
+        ["cluster/state/src/apply/audience.rs"],
+        "ask `is_audience_rule`"
+    );
+}
+
+#[test]
+fn the_command_line_plans_no_flags_file_with_the_state_machine() {
+    let planning = sources_with("nodes/cli/src/as_code", "featureops_state");
+    assert!(planning.is_empty(), "call `PlanFile`: {planning:?}");
+}
+
 #[test]
 fn no_doc_comment_depends_on_the_one_above_it() {
     let mut problems = Vec::new();

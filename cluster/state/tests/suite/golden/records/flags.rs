@@ -1,5 +1,7 @@
 //! Snapshot records of flags and their environments, segments and schedules.
 
+use featureops_proto::log::{Draw, Draws};
+
 use super::*;
 
 /// The definition as a client may set it; what is output only is kept beside it.
@@ -183,6 +185,33 @@ pub fn flag_sticky() -> FlagRecord {
             ..flag_definition()
         }),
         ..flag()
+    }
+}
+
+/// The off variant, a draw and an audience rule.
+pub fn flag_draws() -> FlagRecord {
+    let last = flag_sticky().definition.unwrap().rules.remove(0);
+    let Some(v1::rule::Serve::Split(order)) = last.serve.clone() else {
+        panic!("the rule has no split")
+    };
+    let draw = Draw {
+        last: Some(last),
+        orders: vec![order],
+        behind: vec![text("eu")],
+        ..Draw::default()
+    };
+
+    FlagRecord {
+        definition: Some(v1::Flag {
+            off_variant: Some(text("red")),
+            ..v1::Flag::default()
+        }),
+        draws: Some(Draws {
+            draws: vec![draw],
+            earlier_default: text("blue"),
+        }),
+        audience_rules: BTreeMap::from([(text("others"), 3)]),
+        ..FlagRecord::default()
     }
 }
 
