@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::targeting::share::serves;
 use featureops_evaluation::lint;
-use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::internal::flag::{is_audience_rule, off_variant, on_variant};
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
@@ -483,7 +483,7 @@ fn unreached_outsiders(flag: &Flag, change: &ChangeRequest) -> Option<(String, S
 
         let withholds = |rule: &&Rule| {
             let both = [rule.conditions.as_slice(), share.conditions.as_slice()].concat();
-            rule.id.starts_with("outside-")
+            is_audience_rule(flag, &rule.id)
                 && variant.is_none_or(|variant| !serves(rule, variant))
                 && lint::contradiction(&both).is_none()
         };
@@ -516,7 +516,7 @@ fn late_exclusions(old: &Flag, new: &Flag) -> Option<String> {
         !rule.conditions.is_empty()
             && serves(rule, off)
             && is_new(rule)
-            && !rule.id.starts_with("outside-")
+            && !is_audience_rule(new, &rule.id)
     })?;
 
     let mut first = new.clone();
