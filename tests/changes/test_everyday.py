@@ -103,7 +103,7 @@ class Everyday(NodeTest):
         self.assertIn("Required by", console_page(node, "flags/new"))
         self.assertIn("require it: banner, old", node.run("trip new --reason errors"))
 
-    def test_the_sync_feed_follows_the_safe_variant_of_a_flag_that_is_off(self):
+    def test_the_sync_feed_follows_what_a_flag_serves_while_it_is_off(self):
         def synced():
             request = urllib.request.Request(
                 f"http://{self.node.address}/ofrep/v1/evaluate/flags", b"{}", {"content-type": "application/json"}
@@ -113,8 +113,11 @@ class Everyday(NodeTest):
 
         self.node.run("flag create color --variant red --variant blue")
         self.node.run("flag off color")
-        before = synced()
         self.node.run("flag set color --update --safe blue")
+        self.assertTrue(self.node.run("flag explain color --unit ada").startswith("red"))
+        before = synced()
+        self.node.run("flag set color --update --off-variant blue")
+        self.assertTrue(self.node.run("flag explain color --unit ada").startswith("blue"))
         self.assertNotEqual(synced(), before)
 
     def test_a_limited_token_sees_only_its_own_statuses_and_inbox(self):

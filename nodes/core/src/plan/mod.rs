@@ -14,6 +14,8 @@ mod draws;
 pub mod merge;
 mod off;
 pub mod parts;
+#[cfg(test)]
+mod tests;
 
 use featureops_proto::ErrorCode;
 use featureops_proto::internal::flag::{differing, running_audience_rule};

@@ -9,6 +9,7 @@ mod defaults;
 mod experiment_run;
 mod files;
 mod merges;
+mod planned;
 mod teams;
 mod told;
 
