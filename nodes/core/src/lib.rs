@@ -9,6 +9,7 @@ pub mod consequences;
 pub mod definition;
 pub mod directions;
 pub mod draining;
+pub mod files;
 pub mod gather;
 mod handle;
 pub mod ingest;

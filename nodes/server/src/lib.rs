@@ -17,6 +17,7 @@ mod caller;
 mod changes;
 pub mod config;
 mod consequences;
+mod files;
 pub mod node;
 pub mod observe;
 pub mod preflight;

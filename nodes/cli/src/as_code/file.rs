@@ -25,6 +25,17 @@ pub const HAS_LIST: &str = "hasList";
 /// Names the file that has a segment's list.
 pub const LIST: &str = "list";
 
+/// An entry's section and key.
+pub type Place = (&'static str, String);
+
+/// The entry that a plan names by its path, as in `flags.checkout`. A segment's list is in the section `lists`.
+pub fn place_of(path: &str) -> Option<Place> {
+    let (name, key) = path.split_once('.')?;
+    let mut sections = SECTIONS.into_iter().chain(["lists"]);
+    let section = sections.find(|section| *section == name)?;
+    Some((section, key.to_owned()))
+}
+
 /// Everything in a file, or in an environment, by key.
 #[derive(Debug, Default)]
 pub struct Definitions {
@@ -186,41 +197,6 @@ fn take_texts(entry: &mut Json, field: &str) -> Vec<(usize, Json)> {
         .collect()
 }
 
-/// After an edit of a split's percentages, its `buckets` move as they would on a node.
-fn with_fitted_buckets(mut rule: Rule) -> Rule {
-    let held = Flag {
-        rules: vec![rule.clone()],
-        ..Flag::default()
-    };
-
-    let Some(Serve::Split(split)) = &mut rule.serve else {
-        return rule;
-    };
-    let is_map = split
-        .runs
-        .iter()
-        .map(|run| u64::from(run.length))
-        .sum::<u64>()
-        == 10_000
-        && split
-            .runs
-            .iter()
-            .all(|run| (run.arm as usize) < split.variants.len());
-
-    let mut fitted = held.clone();
-    if !is_map || featureops_state::settle_sticky_splits(&mut fitted, Some(&held)).is_err() {
-        return rule;
-    }
-
-    featureops_state::nest_shares(&mut fitted, &held, &[], 0);
-    if let Some(Serve::Split(fitted_split)) =
-        fitted.rules.pop().and_then(|fitted_rule| fitted_rule.serve)
-    {
-        split.runs = fitted_split.runs;
-    }
-    rule
-}
-
 pub fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
     let has_type = entry.get("type").is_some();
     let has_point = entry
@@ -238,7 +214,7 @@ pub fn read_flag(name: String, mut entry: Json) -> Result<Flag, String> {
     for (at, given) in texts {
         let rule =
             rule_text::read(at, &given).map_err(|error| format!("rule {}: {error}", at + 1))?;
-        let rule = with_fitted_buckets(rule);
+        let rule = featureops_core::plan::fitted(rule);
         flag.rules
             .get_mut(at)
             .into_iter()

@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use featureops_core::files::hold;
 use featureops_flagfile::rewrite;
 use featureops_proto::v1;
 use featureops_terminal::failure::{Exit, Failure};
@@ -14,10 +15,9 @@ use featureops_terminal::render;
 use featureops_terminal::session::{Session, progress};
 use serde_json::{Value as Json, json};
 
-use super::drift::{Choice, Drift};
 use super::entry::{Fields, Side, updated};
-use super::file::{Definitions, HAS_LIST};
-use super::plan::{Place, Plan, hold};
+use super::file::{Definitions, HAS_LIST, Place, place_of};
+use super::planning;
 use super::source::{ENVIRONMENTS, Source, stamps};
 use crate::replace_file::replace_file;
 
@@ -176,7 +176,7 @@ async fn compare(session: &Session, source: &Source, is_new: bool) -> Result<Com
     let is_known = source.environments.contains(environment) || !applied.entries.is_empty();
     if is_known && !is_new {
         comparison
-            .keep_unapplied_edits(session, source, &live, &timed, applied)
+            .keep_unapplied_edits(session, source, &live, &timed)
             .await?;
     }
     comparison.warn(&live);
@@ -197,30 +197,23 @@ impl Comparison {
         source: &Source,
         live: &Definitions,
         timed: &BTreeSet<String>,
-        mut applied: v1::AppliedFile,
     ) -> Result<(), Failure> {
         let live_entries = std::mem::take(&mut self.wanted);
-        let choice = Choice {
-            keep: true,
-            ..Choice::default()
-        };
         let mut merged = source.read_for(&self.environment)?;
-        let exported =
-            super::copies::count_as_applied(session, source, &merged, live, &mut applied).await?;
-        let mut drift = Drift::new(
-            source,
-            &session.settings.environment,
-            choice,
-            applied,
-            exported,
-        );
-        drift.note_deletions(&merged, live);
+        let request = v1::PlanFileRequest {
+            for_export: true,
+            ..planning::request_for(session, source, &merged, Some(live))?
+        };
+        let plan = planning::plan(session, request, &merged).await?;
+        let places = |paths: &[String]| -> BTreeSet<Place> {
+            paths.iter().filter_map(|path| place_of(path)).collect()
+        };
+        let once_had = places(&plan.once_had);
+        let drifted = places(&plan.drifted);
 
         // What the files once had was taken out on purpose, and what named files never had may belong to others.
-        let is_added = |place @ (section, key): &Place| {
-            !source.has_name()
-                && !self.said.contains_key(place)
-                && drift.once_had(section, key).is_none()
+        let is_added = |place: &Place| {
+            !source.has_name() && !self.said.contains_key(place) && !once_had.contains(place)
         };
         let added: Vec<Place> = live_entries
             .keys()
@@ -228,19 +221,9 @@ impl Comparison {
             .cloned()
             .collect();
 
-        drift.merge_flags(&mut merged, live);
+        merged.flags.extend(plan.merged_flags);
+        merged.segments.extend(plan.merged_segments);
         self.wanted = entries(&merged)?;
-
-        merged.flags.clear();
-        let plan = Plan::new(session, merged, live, false, drift).await?;
-        let drifted = plan.drift.drifted;
-        let merged_segments = entries(&Definitions {
-            segments: plan.drift.merged_segments,
-            ..Definitions::default()
-        })?;
-        let is_segment = |((section, _), _): &(Place, Fields)| *section == "segments";
-        self.wanted
-            .extend(merged_segments.into_iter().filter(is_segment));
 
         // The guardrails of a flag that was deleted from the files went with it.
         let has_flag = |(section, key): &Place| {

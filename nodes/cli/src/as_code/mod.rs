@@ -1,12 +1,13 @@
 //! `export`, `plan` and `apply`: an environment's definitions as files.
+//!
+//! These commands read and write the files. The node decides what a file changes.
 
 mod copies;
-mod drift;
 mod entry;
 pub mod exclusions;
 mod file;
 mod folder;
-mod plan;
+mod planning;
 mod request;
 mod schema;
 pub mod source;
@@ -16,6 +17,7 @@ use std::path::PathBuf;
 
 use clap::{ArgAction, Args};
 use featureops_api::rpc::change_service_client::ChangeServiceClient;
+use featureops_core::files::hold;
 use featureops_core::targeting::intent::uncopied_end;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -271,7 +273,7 @@ pub async fn export(session: &Session, args: ExportArgs) -> Result<(), Failure> 
     for (key, reason) in live
         .flags
         .iter()
-        .filter_map(|(key, flag)| Some((key, plan::hold(flag)?)))
+        .filter_map(|(key, flag)| Some((key, hold(flag)?)))
     {
         progress(&format!(
             "warning: flag {key} {reason}; export again once that has ended"

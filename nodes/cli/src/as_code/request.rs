@@ -2,8 +2,10 @@
 
 use featureops_proto::internal::token::adds;
 use featureops_proto::v1::change_request::State;
+use featureops_proto::v1::file_plan::Remark;
+use featureops_proto::v1::plan_file_request::Keys;
 use featureops_proto::v1::token::Role;
-use featureops_proto::v1::{self, AppliedFile, ChangeRequest};
+use featureops_proto::v1::{self, AppliedFile, ChangeRequest, FilePlan};
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, WriteArgs, progress};
@@ -11,10 +13,8 @@ use featureops_terminal::{client, render, session};
 use featureops_text::format::{key_of, plural};
 use serde_json::{Value as Json, json};
 
-use super::drift::{Choice, Drift};
-use super::plan::Plan;
 use super::source::Source;
-use super::{FileArgs, change_of, copies, exclusions, preview};
+use super::{FileArgs, change_of, exclusions, planning, preview};
 use crate::change;
 use crate::listing::{MAX_LISTED, read_pages};
 
@@ -55,33 +55,30 @@ const fn owns_name(source: &Source, args: &FileArgs) -> bool {
     source.says_keep || args.prune
 }
 
-async fn make_plan<'a>(
-    session: &'a Session,
-    source: &'a Source,
-    args: &'a FileArgs,
-) -> Result<(Plan<'a>, v1::Caller), Failure> {
+async fn make_plan(
+    session: &Session,
+    source: &Source,
+    args: &FileArgs,
+) -> Result<(FilePlan, v1::Caller), Failure> {
     let id = &session.settings.environment;
     let file = source.read(id)?;
     let caller = session.read(v1::GetCallerRequest {}).await?;
     check_environment(source, args, &caller, id)?;
 
-    let mut live = super::fetch(session).await?;
-    let request = v1::GetAppliedFileRequest {
-        parent: session.parent(),
-        id: source.name.clone(),
+    let live = match source.first_export_time(id) {
+        Some(_) => Some(super::fetch(session).await?),
+        None => None,
     };
-    let mut applied = session.read(request).await?;
-    let exported = copies::count_as_applied(session, source, &file, &live, &mut applied).await?;
-
-    let choice = Choice {
+    let request = v1::PlanFileRequest {
+        prune: args.prune,
         keep: args.keep,
-        overwrite: args.overwrite.as_deref(),
-        replaces: !source.says_keep && args.overwrite.as_ref().is_some_and(Vec::is_empty),
+        overwrite: args.overwrite.clone().map(|keys| Keys { keys }),
+        tripped: args.tripped,
+        ..planning::request_for(session, source, &file, live.as_ref())?
     };
-    let mut drift = Drift::new(source, id, choice, applied, exported);
-    drift.note_deletions(&file, &live);
+    let mut plan = planning::plan(session, request, &file).await?;
 
-    if owns_name(source, args) && drift.is_of_other_files(&file) {
+    if plan.is_of_other_files {
         let message = format!(
             "other flags were applied to {id} under the name '{}'",
             source.name
@@ -91,37 +88,16 @@ async fn make_plan<'a>(
             .note("give these files a name of their own, as in 'name: payments'; if they are the same files, add --keep"));
     }
 
-    let segments = file.segments.clone();
-    for (key, flag) in live.flags.iter_mut().filter(|_| args.tripped) {
-        let safe = |flag: &v1::Flag| {
-            (
-                flag.safe_variant.clone(),
-                flag.variants.get(flag.safe_variant()).cloned(),
-            )
-        };
-
-        if file
-            .flags
-            .get(key)
-            .is_some_and(|wanted| safe(wanted) == safe(flag))
-        {
-            flag.trip = None;
-        }
-    }
-
-    let lost_exclusions = exclusions::lost(source, id, &file.flags);
-    let mut plan = Plan::new(session, file, &live, args.prune, drift).await?;
-    for lost in lost_exclusions {
+    for lost in exclusions::lost(source, id, &file.flags) {
         let note = format!("flag {} in {id}: {}", lost.flag, lost.message());
         plan.notes.push(note);
     }
 
-    plan.drift.note_waiting_edits(&plan.held);
-
-    if let Some((segment, flag)) = plan.missing_list(&segments, &live) {
+    if !plan.missing_list.is_empty() {
+        let segment = &plan.missing_list;
         let message = format!(
             "{}: it uses the segment {segment}, whose list {id} lacks",
-            source.place("flags", &flag)
+            source.place("flags", &plan.flag_without_list)
         );
 
         return Err(Failure::new(Exit::Invalid, message).note(format!(
@@ -191,13 +167,13 @@ async fn withdraw(session: &Session, change: &ChangeRequest) -> Result<(), Failu
 }
 
 /// Adds the file, line and entry to a refusal, if one operation alone is refused in the same way.
-async fn located(session: &Session, source: &Source, plan: &Plan<'_>, failure: Failure) -> Failure {
+async fn located(session: &Session, source: &Source, plan: &FilePlan, failure: Failure) -> Failure {
     if matches!(failure.exit, Exit::Invalid | Exit::NotFound | Exit::Refused) {
-        for ((section, key), operation) in &plan.operations {
-            let alone = preview(session, change_of([operation.clone()])).await;
+        for (path, step) in plan.paths.iter().zip(&plan.operations) {
+            let alone = preview(session, change_of(step.request.clone())).await;
             if alone.is_err_and(|error| error.message == failure.message) {
                 return Failure {
-                    message: format!("{}: {}", source.place(section, key), failure.message),
+                    message: format!("{}: {}", source.place_at(path), failure.message),
                     ..failure
                 };
             }
@@ -231,6 +207,12 @@ async fn send(
     }
 }
 
+/// Each remark as a line that starts with its file, line and entry.
+fn with_places(source: &Source, remarks: &[Remark]) -> Vec<String> {
+    let line = |remark: &Remark| format!("{}: {}", source.place_at(&remark.path), remark.text);
+    remarks.iter().map(line).collect()
+}
+
 /// What a plan found.
 pub struct Outcome {
     pub has_changes: bool,
@@ -249,9 +231,9 @@ pub async fn submit(
 ) -> Result<Outcome, Failure> {
     let source = Source::open(&args.file)?;
     let (mut plan, caller) = make_plan(session, &source, args).await?;
-    let file = std::mem::take(&mut plan.drift.record);
-    let kept = std::mem::take(&mut plan.drift.kept);
-    let conflicts = std::mem::take(&mut plan.drift.conflicts);
+    let file = plan.record.take().unwrap_or_default();
+    let kept = with_places(&source, &plan.kept);
+    let conflicts = with_places(&source, &plan.conflicts);
 
     let count = if conflicts.is_empty() {
         plan.operations.len()
@@ -264,7 +246,7 @@ pub async fn submit(
         .operations
         .iter()
         .take(count)
-        .map(|(_, operation)| operation.clone());
+        .filter_map(|step| step.request.clone());
 
     let request = ChangeRequest {
         reason,

@@ -13,7 +13,7 @@ use featureops_terminal::{render, session};
 use prost_types::Timestamp;
 use serde_json::{Map, Value as Json};
 
-use super::file::{Definitions, LIST, SECTIONS, read_flag, read_segment};
+use super::file::{Definitions, LIST, SECTIONS, place_of, read_flag, read_segment};
 
 /// What a file says about itself, besides its sections.
 pub const SETTINGS: [&str; 5] = ["$schema", "drift", "name", ENVIRONMENTS, "exported"];
@@ -270,20 +270,22 @@ impl Source {
         )
     }
 
-    /// Whether the entry's file was exported from this environment when the resource had its present definition.
-    pub fn has_seen(
+    /// Where the entry is that a plan names by its path, as in `flags.checkout`.
+    pub fn place_at(&self, path: &str) -> String {
+        place_of(path).map_or_else(
+            || path.to_owned(),
+            |(section, key)| self.place(section, &key),
+        )
+    }
+
+    /// When `export` last copied an environment into an entry's file.
+    pub fn export_time(
         &self,
         section: &'static str,
         key: &str,
         environment: &str,
-        updated: Option<Timestamp>,
-    ) -> bool {
-        let time = self
-            .file_of(section, key)
-            .and_then(|file| file.export_time(environment));
-        time.zip(updated).is_some_and(|(time, update_time)| {
-            (update_time.seconds, update_time.nanos) <= (time.seconds, time.nanos)
-        })
+    ) -> Option<Timestamp> {
+        self.file_of(section, key)?.export_time(environment)
     }
 
     /// The earliest time up to which a file has an environment's changes. Whatever existed by then was exported.
@@ -298,12 +300,6 @@ impl Source {
     /// Whether the files have a name of their own, because they share their environments with other files.
     pub fn has_name(&self) -> bool {
         self.files.iter().any(|file| file.root.contains_key("name"))
-    }
-
-    /// When `export` last copied an environment into a flag's file, in Unix milliseconds.
-    pub fn copy_time_ms(&self, key: &str, environment: &str) -> Option<u64> {
-        let time = self.file_of("flags", key)?.export_time(environment)?;
-        Some(featureops_proto::unix_ms(&time).unsigned_abs())
     }
 
     /// The digests that `export` last noted in an entry's file. Earlier versions noted none.

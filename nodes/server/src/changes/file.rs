@@ -1,4 +1,4 @@
-//! The node's part in merging a flags file: digests of the resources whose defaults it fills in, or whose users it hides.
+//! The record of a flags file, with digests of the resources whose defaults the node fills in, or whose users it hides.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,12 @@ use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::caller::Caller;
+use crate::services::sight::Sight;
 
 /// What a file said is recorded only while the file's record and its change stay this far below their limits of 3 MiB.
 const ROOMY_BYTES: usize = 2 << 20;
 
-/// `None` for a flag, whose parts the file's reader compares.
+/// `None` for a flag, whose parts the file's plan compares.
 fn digest(state: &State, environment: &str, path: &str) -> Option<u64> {
     let bytes = match path.split_once('.').unwrap_or((path, "")) {
         ("flags", _) => return None,
@@ -48,7 +49,8 @@ fn digest(state: &State, environment: &str, path: &str) -> Option<u64> {
 }
 
 /// What was recorded of a file, with the resources that have changed since and the flags that other files have too.
-pub fn recorded(state: &State, environment: &str, id: &str) -> AppliedFile {
+/// It leaves out the flags that the caller may not see.
+pub fn recorded(state: &State, environment: &str, id: &str, sight: Sight<'_>) -> AppliedFile {
     let mut entries = state
         .stored::<AppliedFile>(environment, id)
         .map(|stored_file| stored_file.value.entries)
@@ -79,6 +81,14 @@ pub fn recorded(state: &State, environment: &str, id: &str) -> AppliedFile {
             }
         }
     }
+
+    other_flags.retain(|flag| sight.sees(flag));
+    entries.retain(|path, _| {
+        let flag = path
+            .strip_prefix("flags.")
+            .or(path.strip_prefix("guardrails."));
+        flag.is_none_or(|flag| sight.sees(flag))
+    });
 
     let mut file = AppliedFile {
         id: id.to_owned(),

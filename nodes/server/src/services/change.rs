@@ -9,7 +9,7 @@ use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::{Sent, sent};
-use featureops_core::{Write, offload, refusal};
+use featureops_core::{Write, refusal};
 use featureops_proto::internal::names;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::review_change::Verdict;
@@ -408,20 +408,23 @@ impl ChangeService for Changes {
     ) -> Reply<v1::AppliedFile> {
         let (_, extensions, request) = request.into_parts();
         let environment = super::parent(&request.parent)?.to_owned();
-        let recorded = move |host: &Host| {
-            changes::file::recorded(&host.replica.copy(), &environment, &request.id)
-        };
-        let mut file = offload(&self.0, move |host| Ok(recorded(host))).await?;
-        file.other_flags
-            .retain(|flag| granted(&extensions).is_none_or(|grant| grant.covers_flag(flag)));
-        file.entries.retain(|path, _| {
-            let flag = path
-                .strip_prefix("flags.")
-                .or(path.strip_prefix("guardrails."));
-            flag.zip(granted(&extensions))
-                .is_none_or(|(flag, grant)| grant.covers_flag(flag))
-        });
-        Ok(Response::new(file))
+        super::report(&self.0, move |host| {
+            let state = host.replica.copy();
+            let sight = Sight::of(&extensions);
+            Ok(changes::file::recorded(
+                &state,
+                &environment,
+                &request.id,
+                sight,
+            ))
+        })
+        .await
+    }
+
+    async fn plan_file(&self, request: Request<v1::PlanFileRequest>) -> Reply<v1::FilePlan> {
+        let (metadata, extensions, request) = request.into_parts();
+        let caller = Caller::new(&self.0, &request.parent, metadata, extensions)?;
+        crate::files::plan(caller, request).await.map(Response::new)
     }
 
     async fn get_change_policy(

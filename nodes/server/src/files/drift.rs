@@ -3,43 +3,71 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::definition;
-use featureops_core::merge::{
-    self, Changed, Digests, LIST_PARTS, MAX_SAID_BYTES, STATE, TARGETING, copy_part, digests,
+use featureops_core::files::hold;
+use featureops_core::plan::parts::{
+    self, Applied, Changed, Digests, LIST_PARTS, MAX_SAID_BYTES, STATE, TARGETING, copy_part,
+    digests,
 };
+use featureops_core::plan::{self, Base, Current, Planned, Source, Wanted};
 use featureops_proto::v1::applied_file::Entry;
 use featureops_proto::v1::applied_file::entry::Said;
-use featureops_proto::v1::{AppliedFile, Flag, Segment};
-use featureops_text::three_way::{self, Conflict, Merged, Sides};
-use prost::Message as _;
+use featureops_proto::v1::file_plan::Remark;
+use featureops_proto::v1::{AppliedFile, Flag, PlanFileRequest, Segment};
+use featureops_state::State;
+use featureops_text::conflict::{self, Conflict, Sides};
+use prost::Message;
 use prost_types::Timestamp;
 
-use super::copies::Exported;
-use super::file::Definitions;
-use super::plan::{Place, hold, with_live_ids};
-use super::source::Source;
+use super::definitions::{Definitions, path_of};
+use super::exports::{Exported, copy_time_ms, has_seen, is_by};
 
 /// The digest of a part that has never been applied.
 const UNKNOWN: u64 = 0;
 /// The only part of an entry that is no flag.
-const WHOLE: &str = "definition";
+pub const WHOLE: &str = "definition";
+/// The part with a flag's off variant. Files that have never named one leave it to the environment.
+const OFF_VARIANT: &str = "off_variant";
 /// The digest of the targeting as the node stores it, where that differs from the file's.
 pub const SETTLED: &str = "settled";
 /// No digest, but the time of the latest `export` that was applied, in Unix milliseconds.
 pub const EXPORTED: &str = "exported";
 
 /// Which side wins where both have changed.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Choice<'a> {
-    pub keep: bool,
+#[derive(Debug, Clone, Copy)]
+struct Choice<'a> {
+    keep: bool,
     /// Empty: every conflict. Otherwise the entries with these keys, also where only the environment has changed.
-    pub overwrite: Option<&'a [String]>,
+    overwrite: Option<&'a [String]>,
     /// The file wins everywhere, and whatever it lacks counts as deleted from it.
-    pub replaces: bool,
+    replaces: bool,
+}
+
+impl<'a> Choice<'a> {
+    fn of(request: &'a PlanFileRequest) -> Self {
+        if request.for_export {
+            return Self {
+                keep: true,
+                overwrite: None,
+                replaces: false,
+            };
+        }
+
+        let overwrite = request
+            .overwrite
+            .as_ref()
+            .map(|given| given.keys.as_slice());
+        Self {
+            keep: request.keep,
+            overwrite,
+            replaces: !request.says_keep && overwrite.is_some_and(<[String]>::is_empty),
+        }
+    }
 }
 
 pub struct Drift<'a> {
-    source: &'a Source,
+    state: &'a State,
     environment: &'a str,
+    request: &'a PlanFileRequest,
     choice: Choice<'a>,
     base: BTreeMap<String, Entry>,
     exported: Exported,
@@ -47,15 +75,17 @@ pub struct Drift<'a> {
     deleted: BTreeMap<String, Entry>,
     /// The flags that files of other names have.
     other_flags: Vec<String>,
+    /// By key, what the file last said of the flags whose targeting the node completed then, and nobody has changed since.
+    completed: BTreeMap<String, Flag>,
     /// How much more `record` can hold of what the file said.
     room_bytes: usize,
     /// The entries that differ from `base` once the plan is applied.
     pub record: AppliedFile,
     /// What stays as it was changed in the environment.
-    pub kept: Vec<String>,
-    pub conflicts: Vec<String>,
-    /// The entries other than flags that stay as they were changed in the environment.
-    pub drifted: BTreeSet<Place>,
+    pub kept: Vec<Remark>,
+    pub conflicts: Vec<Remark>,
+    /// The paths of the entries other than flags that stay as they were changed in the environment.
+    pub drifted: BTreeSet<String>,
     /// The segments that get both the file's edit and the environment's.
     pub merged_segments: BTreeMap<String, Segment>,
     /// Flags that an export had and that files with a name lack. They may have moved to files of another name.
@@ -71,11 +101,27 @@ fn merged_entry(digest: u64) -> Entry {
     }
 }
 
+/// The digest by which the record knows an entry that is no flag and no list.
+pub fn digest_of(entry: &impl Message) -> u64 {
+    xxhash_rust::xxh3::xxh3_64(&entry.encode_to_vec())
+}
+
+fn part_digest(all: &Digests, part: &str) -> u64 {
+    all.get(part).copied().unwrap_or(UNKNOWN)
+}
+
+fn remark(section: &str, key: &str, text: String) -> Remark {
+    Remark {
+        path: path_of(section, key),
+        text,
+    }
+}
+
 impl<'a> Drift<'a> {
     pub fn new(
-        source: &'a Source,
+        state: &'a State,
         environment: &'a str,
-        choice: Choice<'a>,
+        request: &'a PlanFileRequest,
         base: AppliedFile,
         exported: Exported,
     ) -> Self {
@@ -84,13 +130,15 @@ impl<'a> Drift<'a> {
             ..AppliedFile::default()
         };
         Self {
-            source,
+            state,
             environment,
-            choice,
+            request,
+            choice: Choice::of(request),
             base: base.entries,
             exported,
             deleted: BTreeMap::new(),
             other_flags: base.other_flags,
+            completed: BTreeMap::new(),
             room_bytes: MAX_SAID_BYTES,
             record,
             kept: Vec::new(),
@@ -131,18 +179,24 @@ impl<'a> Drift<'a> {
     }
 
     fn report(&mut self, section: &'static str, key: &str, changed: Changed, what: &str) {
-        let place = self.source.place(section, key);
         let environment = self.environment;
         let is_exported = section == "flags" && self.exported.flags.contains_key(key);
         match changed {
             Changed::File => {}
-            Changed::Here => self.kept.push(format!("{place}: {what} stays as it was changed in {environment}")),
-            Changed::Both if is_exported || self.once_had(section, key).is_some() => {
-                self.conflicts.push(format!("{place}: {what} has changed both in the file and in {environment}"));
+            Changed::Here => {
+                let text = format!("{what} stays as it was changed in {environment}");
+                self.kept.push(remark(section, key, text));
             }
-            Changed::Both => self.conflicts.push(format!(
-                "{place}: {what} differs in {environment}, and the file was never applied to it, so either may be the newer"
-            )),
+            Changed::Both if is_exported || self.once_had(section, key).is_some() => {
+                let text = format!("{what} has changed both in the file and in {environment}");
+                self.conflicts.push(remark(section, key, text));
+            }
+            Changed::Both => {
+                let text = format!(
+                    "{what} differs in {environment}, and the file was never applied to it, so either may be the newer"
+                );
+                self.conflicts.push(remark(section, key, text));
+            }
         }
     }
 
@@ -169,41 +223,39 @@ impl<'a> Drift<'a> {
 
     /// Reports an entry that gets both sides' edits.
     fn report_merge(&mut self, section: &'static str, key: &str, what: &str) {
-        let place = self.source.place(section, key);
-        self.kept.push(format!(
-            "{place}: {what} gets the file's edit, and keeps what was changed in {}",
+        let text = format!(
+            "{what} gets the file's edit, and keeps what was changed in {}",
             self.environment
-        ));
+        );
+        self.kept.push(remark(section, key, text));
     }
 
     /// Says what the conflict that was reported last is about.
     fn explain_conflict(&mut self, changed: Changed, conflicts: &[Conflict]) {
         if changed == Changed::Both
             && !conflicts.is_empty()
-            && let Some(line) = self.conflicts.last_mut()
+            && let Some(last) = self.conflicts.last_mut()
         {
-            *line = format!("{line}: {}", three_way::listed(conflicts, "; "));
+            last.text = format!("{}: {}", last.text, conflict::listed(conflicts, "; "));
         }
     }
 
     /// Before the first `apply`, an export stands in for the record: what it had and the files lack was deleted from them.
     pub fn note_deletions(&mut self, file: &Definitions, live: &Definitions) {
-        let Some(export) = self.source.first_export_time(self.environment) else {
+        let Some(export) = self.request.first_export_time else {
             return;
         };
         if !self.base.is_empty() || self.choice.replaces {
             return;
         }
-        let is_before = |time: Option<Timestamp>| {
-            time.is_some_and(|time| (time.seconds, time.nanos) <= (export.seconds, export.nanos))
-        };
+        let is_before = |time: Option<Timestamp>| is_by(time, export);
 
         for (key, flag) in &live.flags {
             let is_elsewhere = file.flags.contains_key(key) || self.other_flags.contains(key);
             if flag.archived || is_elsewhere || !is_before(flag.create_time) {
                 continue;
             }
-            if self.source.has_name() {
+            if self.request.has_name {
                 self.unclaimed.push(key.clone());
                 continue;
             }
@@ -224,7 +276,7 @@ impl<'a> Drift<'a> {
                 .used_by_flags
                 .iter()
                 .any(|flag| self.other_flags.contains(flag));
-            let is_ours = !(self.source.has_name() || is_used_elsewhere);
+            let is_ours = !(self.request.has_name || is_used_elsewhere);
             if is_ours && !file.segments.contains_key(key) && is_before(segment.create_time) {
                 let entry = Entry {
                     parts: [(WHOLE.to_owned(), UNKNOWN)].into(),
@@ -240,9 +292,18 @@ impl<'a> Drift<'a> {
     }
 
     /// The record of an entry that the files once had.
-    pub fn once_had(&self, section: &str, key: &str) -> Option<&Entry> {
+    fn once_had(&self, section: &str, key: &str) -> Option<&Entry> {
         let path = format!("{section}.{key}");
         self.base.get(&path).or(self.deleted.get(&path))
+    }
+
+    /// The paths of all entries that the files once had.
+    pub fn known_paths(&self) -> Vec<String> {
+        self.base
+            .keys()
+            .chain(self.deleted.keys())
+            .cloned()
+            .collect()
     }
 
     /// Gives the file's flags the parts that stay, and takes out those that stay archived.
@@ -277,7 +338,7 @@ impl<'a> Drift<'a> {
                 .base
                 .get(&path)
                 .and_then(|entry| entry.parts.get(EXPORTED).copied());
-            let export = applied_export.max(self.source.copy_time_ms(key, self.environment));
+            let export = applied_export.max(copy_time_ms(self.request, key));
             parts.extend(export.map(|time_ms| (EXPORTED.to_owned(), time_ms)));
             parts.retain(|part, digest| part == TARGETING || empty.get(part) != Some(digest));
             self.note(
@@ -332,11 +393,11 @@ impl<'a> Drift<'a> {
 
         let stays = self.chosen(key, changed, false) == Changed::Here;
         if stays {
-            let place = self.source.place("flags", key);
-            self.kept.push(format!(
-                "{place}: it stays archived in {}; --overwrite={key} brings it back",
+            let text = format!(
+                "it stays archived in {}; --overwrite={key} brings it back",
                 self.environment
-            ));
+            );
+            self.kept.push(remark("flags", key, text));
 
             if !is_known {
                 let parts = [(TARGETING.to_owned(), UNKNOWN)].into();
@@ -353,35 +414,92 @@ impl<'a> Drift<'a> {
         stays
     }
 
-    /// The live flag with the file's edit of a part. `None` unless the part is known as it was last applied or exported.
-    fn merged_part(
+    /// A flag as the file had it when it was last applied, or else exported, if that is known.
+    fn applied_flag(&self, key: &str) -> Option<&Flag> {
+        match self.base.get(&path_of("flags", key)) {
+            Some(Entry {
+                said: Some(Said::Flag(said)),
+                ..
+            }) => Some(said),
+            Some(_) => None,
+            None => self.exported.flags.get(key),
+        }
+    }
+
+    /// What the planner makes of a file's flag. `None` if it refuses the flag, as the write then does too.
+    pub fn planned(
         &self,
         key: &str,
-        part: &str,
-        applied_digest: u64,
-        edited: &Flag,
-        current: &Flag,
-    ) -> Option<Merged<Flag>> {
-        let base = match self
-            .base
-            .get(&format!("flags.{key}"))
-            .map(|entry| &entry.said)
-        {
-            Some(Some(Said::Flag(said))) => said,
-            Some(_) => return None,
-            None => self.exported.flags.get(key)?,
+        flag: &Flag,
+        live: &Flag,
+        paths: Option<&[String]>,
+    ) -> Option<Planned> {
+        let current = Current {
+            flag: Some(live.clone()),
+            ..Current::of(self.state, self.environment, key)
         };
-        if !LIST_PARTS.contains(&part) || digests(base).get(part) != Some(&applied_digest) {
-            return None;
-        }
-        merge::merged_part(
-            Sides {
-                base,
-                edited,
-                current,
+        let wanted = Wanted {
+            flag,
+            paths,
+            source: Source::File {
+                said: self.completed.get(key),
             },
-            part,
-        )
+        };
+        plan::plan(Base::Current, wanted, &current).ok()
+    }
+
+    /// Remembers what the file said of a flag whose live targeting is still what the node made of that. Whatever the live splits
+    /// have beyond it came from their draws, and stays. In other targeting, an attribute that the file lacks is a difference.
+    fn note_completed(&mut self, key: &str, flag: &Flag, applied_digest: u64) {
+        let is_applied = |known: &&Flag| part_digest(&digests(known), TARGETING) == applied_digest;
+        let said = Some(flag)
+            .filter(is_applied)
+            .or_else(|| self.applied_flag(key).filter(is_applied));
+        if let Some(said) = said.cloned() {
+            self.completed.insert(key.to_owned(), said);
+        }
+    }
+
+    /// The digests of a file's flag, with that of its targeting as the node would store it.
+    fn settled_digests(
+        &self,
+        key: &str,
+        file: (&Flag, &Digests),
+        live: (&Flag, &Digests),
+    ) -> Digests {
+        let (flag, said) = file;
+        let (present, ours) = live;
+        let mut settled = said.clone();
+        if said.get(TARGETING) != ours.get(TARGETING)
+            && let Some(planned) = self.planned(key, flag, present, None)
+        {
+            let digest = part_digest(&digests(&planned.stored), TARGETING);
+            settled.insert(TARGETING.to_owned(), digest);
+        }
+        settled
+    }
+
+    /// Keeps the value that a flag serves since it was switched off here. Returns the parts that then differ from `merged`.
+    fn keep_safe_value(
+        &mut self,
+        key: &str,
+        flag: &mut Flag,
+        live: &Flag,
+        merged: &Digests,
+    ) -> Vec<String> {
+        if !parts::keep_safe_value(flag, live) {
+            return Vec::new();
+        }
+        self.report(
+            "flags",
+            key,
+            Changed::Here,
+            "what it serves while it is off",
+        );
+
+        let mut kept = digests(flag);
+        kept.retain(|part, digest| part_digest(merged, part) != *digest);
+        kept.into_keys().collect()
     }
 
     /// Returns the digests that the next merge compares with.
@@ -392,48 +510,53 @@ impl<'a> Drift<'a> {
         live: &Flag,
         base: Option<Digests>,
     ) -> Digests {
-        let of = |all: &Digests, part: &str| all.get(part).copied().unwrap_or(UNKNOWN);
+        let of = part_digest;
         let said = digests(flag);
         let ours = digests(live);
         let is_held = hold(live).is_some();
-        let is_seen = self
-            .source
-            .has_seen("flags", key, self.environment, live.update_time);
+        let is_seen = has_seen(self.request, "flags", key, live.update_time);
         let mut base = base
             .or_else(|| is_seen.then(|| ours.clone()))
             .or_else(|| self.exported.flags.get(key).map(digests))
             .unwrap_or_default();
-        let mut settled = with_live_ids(flag.clone(), live);
-        let _ = featureops_state::settle_sticky_splits(&mut settled, Some(live));
-        let settled = digests(&settled);
+
         let mut was_settled = base.remove(SETTLED);
+        let mut here = base.clone();
+        here.extend(was_settled.map(|digest| (TARGETING.to_owned(), digest)));
+        if was_settled == Some(of(&ours, TARGETING)) {
+            self.note_completed(key, flag, of(&base, TARGETING));
+        }
+        let settled = self.settled_digests(key, (&*flag, &said), (live, &ours));
+
         let mut next = said.clone();
         let was_off = base
             .get(STATE)
             .is_some_and(|digest| *digest != of(&digests(&Flag::default()), STATE));
-        for (part, file) in said
-            .iter()
-            .filter(|(part, _)| of(&settled, part) != of(&ours, part))
-        {
+        for part in said.keys() {
+            if of(&settled, part) == of(&ours, part) {
+                continue;
+            }
             let before = of(&base, part);
-            let here = was_settled.filter(|_| part == TARGETING).unwrap_or(before);
-            let changed = match merge::changed(before, here, *file, of(&ours, part)) {
+            if part == OFF_VARIANT && flag.off_variant.is_none() && before == UNKNOWN {
+                copy_part(flag, live, part);
+                continue;
+            }
+
+            let applied = Applied {
+                said: &base,
+                here: &here,
+                flag: self.applied_flag(key),
+            };
+            let compared = parts::compare(part, &applied, (&*flag, &said), (live, &ours));
+            let changed = match compared.changed {
                 // There are two ways to be off, and a switch-off here may have chosen the other.
                 Changed::Both if part == STATE && live.disabled && flag.disabled => Changed::Here,
                 Changed::Both if part == STATE && live.disabled && was_off && before != UNKNOWN => {
                     Changed::File
                 }
-                Changed::Both
-                    if part == TARGETING
-                        && merge::serve_alike(flag, live)
-                        && !merge::lacks_exclusion(flag, live) =>
-                {
-                    Changed::File
-                }
                 changed => changed,
             };
 
-            let is_two_sided = changed == Changed::Both;
             let changed = self.chosen(key, changed, is_seen);
             let turns_off = part == STATE && flag.disabled;
             if is_held && changed != Changed::Here && !turns_off {
@@ -444,10 +567,9 @@ impl<'a> Drift<'a> {
 
             let what = format!("its {}", part.replace('_', " "));
             let mut conflicts = Vec::new();
-            if is_two_sided
-                && changed != Changed::File
+            if changed != Changed::File
                 && !is_held
-                && let Some(merged) = self.merged_part(key, part, before, flag, live)
+                && let Some(merged) = compared.merged
             {
                 if merged.conflicts.is_empty() {
                     copy_part(flag, &merged.value, part);
@@ -478,20 +600,13 @@ impl<'a> Drift<'a> {
         }
         flag.safe_variant
             .take_if(|safe| !flag.variants.contains_key(safe));
+        flag.off_variant
+            .take_if(|off| !flag.variants.contains_key(off));
         let merged = digests(flag);
-        if live.disabled && !was_off && flag.disabled && merge::keep_safe_value(flag, live) {
-            self.report(
-                "flags",
-                key,
-                Changed::Here,
-                "what it serves while it is off",
-            );
-
-            for (part, _) in digests(flag)
-                .into_iter()
-                .filter(|(part, digest)| of(&merged, part) != *digest)
-            {
-                next.insert(part.clone(), of(&base, &part));
+        if live.disabled && !was_off && flag.disabled {
+            for part in self.keep_safe_value(key, flag, live, &merged) {
+                let before = of(&base, &part);
+                next.insert(part, before);
             }
         }
 
@@ -517,7 +632,7 @@ impl<'a> Drift<'a> {
         match self.base.get(path) {
             Some(base) => {
                 let before = base.parts.get(WHOLE).copied().unwrap_or(UNKNOWN);
-                merge::changed(before, 0, said, base.differs.into())
+                parts::changed(before, 0, said, base.differs.into())
             }
             None if exists => Changed::Both,
             None => Changed::File,
@@ -541,15 +656,12 @@ impl<'a> Drift<'a> {
         live: &Segment,
     ) -> Option<Segment> {
         let path = format!("segments.{key}");
-        let encoded = wanted.encode_to_vec();
-        let digest = xxhash_rust::xxh3::xxh3_64(&encoded);
+        let digest = digest_of(wanted);
         let differs = *wanted != definition::segment(live.clone());
-        let is_seen = self
-            .source
-            .has_seen("segments", key, self.environment, live.update_time);
+        let is_seen = has_seen(self.request, "segments", key, live.update_time);
         let merged = match self.base_of_merge(&path, key, digest, is_seen) {
             Some(Said::Segment(base)) if differs && !live.name.is_empty() => {
-                Some(three_way::segment(Sides {
+                Some(plan::merge::segment(Sides {
                     base,
                     edited: wanted,
                     current: live,
@@ -569,7 +681,7 @@ impl<'a> Drift<'a> {
             unmerged => {
                 let known_conflicts = self.conflicts.len();
                 let state = differs.then_some((!live.name.is_empty(), live.update_time));
-                let is_admitted = self.admits("segments", key, &encoded, state);
+                let is_admitted = self.admits("segments", key, digest, state);
                 if let Some(unmerged) = unmerged
                     && self.conflicts.len() > known_conflicts
                 {
@@ -586,23 +698,23 @@ impl<'a> Drift<'a> {
         admitted
     }
 
-    /// Whether an entry that is no flag is written. `live` is `None` if it equals the file, and else tells whether and when it was set.
+    /// Whether an entry that is no flag is written. `said` is its digest. `live` is `None` if it equals the file, and else tells
+    /// whether and when it was set.
     pub fn admits(
         &mut self,
         section: &'static str,
         key: &str,
-        definition: &[u8],
+        said: u64,
         live: Option<(bool, Option<Timestamp>)>,
     ) -> bool {
         let path = format!("{section}.{key}");
-        let said = xxhash_rust::xxh3::xxh3_64(definition);
         let (shown, what) = if section == "lists" {
             ("segments", "its list")
         } else {
             (section, "it")
         };
 
-        // Only the node knows a list's users. It merges the write of a list that stays different from the file.
+        // The write of a list that stays different from the file is merged when its change is prepared.
         if live.is_some()
             && matches!(
                 self.base_of_merge(&path, key, said, false),
@@ -610,14 +722,13 @@ impl<'a> Drift<'a> {
             )
         {
             self.report_merge(shown, key, what);
-            self.drifted.insert((section, key.to_owned()));
+            self.drifted.insert(path.clone());
             self.insert(path, merged_entry(said));
             return true;
         }
 
         let changed = live.map(|(exists, updated)| {
-            let is_seen =
-                section != "lists" && self.source.has_seen(shown, key, self.environment, updated);
+            let is_seen = section != "lists" && has_seen(self.request, shown, key, updated);
             let changed = match (
                 self.changed(&path, said, exists),
                 self.exported.changed.get(&path),
@@ -632,7 +743,7 @@ impl<'a> Drift<'a> {
             .into_iter()
             .for_each(|changed| self.report(shown, key, changed, what));
         if changed == Some(Changed::Here) {
-            self.drifted.insert((section, key.to_owned()));
+            self.drifted.insert(path.clone());
         }
 
         let entry = Entry {
@@ -651,7 +762,7 @@ impl<'a> Drift<'a> {
     }
 
     /// Whether the file has changed an entry that is no flag since it was last applied or exported.
-    pub fn is_edited(&self, section: &'static str, key: &str, definition: &[u8]) -> bool {
+    pub fn is_edited(&self, section: &'static str, key: &str, said: u64) -> bool {
         let path = format!("{section}.{key}");
         if self.exported.changed.get(&path) == Some(&Changed::Here) {
             return false;
@@ -661,7 +772,7 @@ impl<'a> Drift<'a> {
             .base
             .get(&path)
             .and_then(|entry| entry.parts.get(WHOLE));
-        applied != Some(&xxhash_rust::xxh3::xxh3_64(definition))
+        applied != Some(&said)
     }
 
     /// Whether an earlier version of the file gave this segment its list.
@@ -689,7 +800,9 @@ impl<'a> Drift<'a> {
             let empty = digests(&Flag::default());
             digests(flag).iter().all(|(part, digest)| {
                 let settled = base.parts.get(SETTLED).filter(|_| part == TARGETING);
-                settled.or(base.parts.get(part)).or(empty.get(part)) == Some(digest)
+                let applied = settled.or(base.parts.get(part));
+                let is_left_out = part == OFF_VARIANT && applied.is_none();
+                is_left_out || applied.or(empty.get(part)) == Some(digest)
             })
         };
 
