@@ -1,7 +1,9 @@
 //! The raise stores each flag's draws and audience rules. It moves no user, and the next share goes to the same users.
 
 use featureops_evaluation::{Context, Snapshot, compile, evaluate};
-use featureops_proto::internal::flag::{definition, plain_condition, running_audience_rule};
+use featureops_proto::internal::flag::{
+    clear_clocks, definition, plain_condition, running_audience_rule, serving,
+};
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -41,14 +43,16 @@ fn flags_of(state: &State, environment: &str) -> Vec<Flag> {
     state.flags(environment, "", usize::MAX, true)
 }
 
-/// What an editor of the flag relies on.
+/// What an editor of the flag relies on. The raise stops the clock of a ramp that is held.
 fn edited_part(flag: &Flag) -> Flag {
-    Flag {
+    let mut part = Flag {
         etag: flag.etag.clone(),
         archived: flag.archived,
         audience_rules: flag.audience_rules.clone(),
         ..definition(flag)
-    }
+    };
+    clear_clocks(&mut part.rules);
+    part
 }
 
 /// Asserts that the raise has changed no definition, etag or pin, and no user's variant.
@@ -357,7 +361,7 @@ fn any_edit() -> impl Strategy<Value = Edit> {
 
 /// The ramps' clocks, which only the raised cluster has, are left out.
 fn rules_of(driver: &Driver) -> Vec<Rule> {
-    featureops_proto::internal::flag::serving(&banner(driver)).rules
+    serving(&banner(driver)).rules
 }
 
 proptest! {
@@ -369,6 +373,11 @@ proptest! {
         place in 0..AUDIENCES.len(),
         twentieths in 1u32..20,
     ) {
+        // The first audience can borrow an order from two wider ones. If a split of three variants has made the newest unfit,
+        // level 10 tries the next newest of either audience, and a draw first tries its own older ones.
+        let has_three_ways = |edit: &Edit| matches!(edit, Edit::Rule(1 | 3, Serving::ThreeWays { .. }));
+        let place = place.max(usize::from(edits.iter().any(has_three_ways)));
+
         let mut old = with_banner(ROLLING_LEVEL);
         for edit in edits {
             make(&mut old, edit);
