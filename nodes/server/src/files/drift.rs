@@ -334,6 +334,14 @@ impl<'a> Drift<'a> {
                 _ => digests(flag),
             };
 
+            // Targeting that waits is recorded as it was last applied, as its digest is.
+            if live.flags.get(key).and_then(hold).is_some()
+                && parts.get(TARGETING) != digests(&said).get(TARGETING)
+                && let Some(applied) = self.applied_flag(key)
+            {
+                copy_part(&mut said, applied, TARGETING);
+            }
+
             let applied_export = self
                 .base
                 .get(&path)

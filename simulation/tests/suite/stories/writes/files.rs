@@ -1,5 +1,8 @@
 //! A flags file undoes only what it changed, and merges with people's edits.
 
+use std::collections::BTreeSet;
+
+use featureops_core::files::list_digest;
 use serde_json::{Value, json};
 
 use super::{Caller, PRODUCTION, items, play, prices, text};
@@ -431,5 +434,243 @@ fn a_file_and_a_person_edit_different_items_again_and_again() {
             text(&report["conflicts"][0]),
             "the variant large, which has been set to 8",
         );
+    });
+}
+
+/// Writes `flags.yaml`, whose flag `seats` has one rule for everyone, and returns its path.
+fn seats(operator: &Caller<'_>, serves: &str) -> String {
+    let content = format!(
+        "drift: keep
+flags:
+  seats:
+    variants: {{'on': true, 'off': false}}
+    defaultVariant: 'off'
+    safeVariant: 'off'
+    rules:
+      - 'all: always -> {serves}'
+"
+    );
+    write(operator, "flags.yaml", &content)
+}
+
+/// The numbers of the users who have `seats`, among 60 in 20 accounts.
+fn seated(operator: &Caller<'_>) -> BTreeSet<u32> {
+    let is_seated = |user: &u32| {
+        let context = json!({
+            "targetingKey": format!("user-{user}"),
+            "accountId": format!("account-{}", user / 3),
+        });
+        operator.variant("seats", &context) == "on"
+    };
+    (0..60).filter(is_seated).collect()
+}
+
+#[track_caller]
+fn assert_in_step(operator: &Caller<'_>, path: &str) {
+    let report = apply(operator, path);
+    assert_eq!(report["state"], "unchanged", "{report}");
+    assert!(items(&report["drift"]).is_empty(), "{report}");
+}
+
+#[test]
+fn a_split_that_names_no_attribute_gets_its_accounts_back_and_keeps_them() {
+    play(|operator| {
+        apply(
+            operator,
+            &seats(operator, "sticky on=40%,off=60% by accountId"),
+        );
+        let accounts = seated(operator);
+        assert!((1..60).contains(&accounts.len()), "{accounts:?}");
+        apply(operator, &seats(operator, "on"));
+
+        let path = seats(operator, "sticky on=40%,off=60%");
+        assert_eq!(apply(operator, &path)["state"], "applied");
+        assert_in_step(operator, &path);
+        assert_eq!(seated(operator), accounts);
+
+        seats(operator, "sticky on=70%,off=30%");
+        assert_eq!(apply(operator, &path)["state"], "applied");
+        assert_in_step(operator, &path);
+        assert!(seated(operator).is_superset(&accounts));
+    });
+}
+
+#[test]
+fn an_edit_that_has_waited_keeps_an_attribute_that_the_file_does_not_name() {
+    play(|operator| {
+        for serves in [
+            "sticky on=40%,off=60% by accountId",
+            "on",
+            "sticky on=40%,off=60%",
+        ] {
+            apply(operator, &seats(operator, serves));
+        }
+        let accounts = seated(operator);
+
+        // Switching the flag off is not held back, so the file is recorded while its rule waits.
+        operator.run("trip seats --reason errors");
+        let path = seats(operator, "sticky on=70%,off=30%");
+        let off = std::fs::read_to_string(&path).unwrap() + "    disabled: true\n";
+        write(operator, "flags.yaml", &off);
+        operator.run(&format!("apply --fail-on-held=false {path}"));
+        operator.run("resume seats --reason fixed");
+
+        apply(operator, &seats(operator, "sticky on=70%,off=30%"));
+        let split = &operator.flag("seats")["rules"][0]["split"];
+        assert_eq!(split["attribute"], "accountId");
+        assert!(seated(operator).is_superset(&accounts));
+    });
+}
+
+#[test]
+fn an_attribute_leaves_with_the_file_and_is_drift_if_a_person_adds_it() {
+    play(|operator| {
+        let attribute = || operator.flag("seats")["rules"][0]["split"]["attribute"].clone();
+        apply(
+            operator,
+            &seats(operator, "sticky on=40%,off=60% by accountId"),
+        );
+        let path = seats(operator, "sticky on=40%,off=60%");
+        apply(operator, &path);
+        assert_eq!(attribute(), "");
+        assert_in_step(operator, &path);
+
+        operator
+            .run("flag set seats --update --rule 'all: always -> sticky on=40%,off=60% by teamId'");
+        assert_says(
+            text(&apply(operator, &path)["drift"][0]),
+            "flags.yaml:3: flags.seats: its targeting stays",
+        );
+        assert_eq!(attribute(), "teamId");
+
+        operator.run(&format!("export --into {path}").replace("/flags.yaml", ""));
+        assert_says(&std::fs::read_to_string(&path).unwrap(), "by teamId");
+        assert_in_step(operator, &path);
+    });
+}
+
+#[test]
+fn a_file_clears_only_an_off_variant_that_it_has_named() {
+    play(|operator| {
+        let file = |flag: Value| keep(operator, json!({"flags": {"theme": flag}}));
+        let plain = json!({
+            "variants": {"light": "light", "dark": "dark"},
+            "defaultVariant": "dark",
+            "safeVariant": "dark",
+        });
+        apply(
+            operator,
+            &file(with(plain.clone(), "offVariant", "light".into())),
+        );
+        assert_eq!(operator.flag("theme")["offVariant"], "light");
+        let path = file(plain.clone());
+        apply(operator, &path);
+        assert_eq!(operator.flag("theme")["offVariant"], Value::Null);
+
+        operator.run("flag set theme --update --off-variant light");
+        assert_in_step(operator, &path);
+        apply(operator, &file(with(plain, "owner", "design".into())));
+        operator.run("flag off theme");
+        assert_eq!(operator.variant("theme", &json!({})), "light");
+    });
+}
+
+/// Calls `PlanFile` for the files of the default name in production, with these further fields.
+#[track_caller]
+fn plan_file(caller: &Caller<'_>, fields: Value) -> Value {
+    caller.api("ChangeService/PlanFile", &in_production(fields))
+}
+
+fn in_production(fields: Value) -> Value {
+    let request = with(fields, "parent", PRODUCTION.into());
+    with(request, "id", "flags".into())
+}
+
+#[test]
+fn a_plan_names_only_the_flags_that_its_token_may_see() {
+    play(|operator| {
+        let document = json!({
+            "flags": {"cart": boolean(), "merger": boolean()},
+            "metrics": {"late": {"kind": "PROPORTION", "direction": "LOWER_IS_BETTER"}},
+            "guardrails": {"merger": {"rules": [{"metric": "late"}]}},
+        });
+        apply(operator, &keep(operator, document));
+        let admin = operator.add("admin", "admin");
+        let viewer = admin.add_with("viewer", "--role view --flags cart");
+
+        let emptying = json!({"prune": true, "overwrite": {}});
+        assert_says(&plan_file(&admin, emptying.clone()).to_string(), "merger");
+        let narrowed = plan_file(&viewer, emptying);
+        assert_eq!(narrowed["paths"], json!(["flags.cart"]));
+        assert!(!narrowed.to_string().contains("merger"), "{narrowed}");
+
+        let reverse = plan_file(&viewer, json!({"forExport": true}));
+        assert_eq!(reverse["onceHad"], json!(["flags.cart", "metrics.late"]));
+        assert_eq!(admin.flag("cart")["archived"], false);
+    });
+}
+
+#[test]
+fn a_plan_names_its_entries_by_their_keys_and_refuses_other_keys() {
+    play(|operator| {
+        let flag = json!({"name": "environments/staging/flags/other"});
+        let plan = plan_file(operator, json!({"flags": {"cart": flag}}));
+        assert_eq!(
+            plan["operations"][0]["setFlag"]["flag"]["name"],
+            format!("{PRODUCTION}/flags/cart")
+        );
+
+        for (request, field) in [
+            (json!({"parent": PRODUCTION}), "id"),
+            (in_production(json!({"flags": {"a/b": {}}})), "flags"),
+            (in_production(json!({"lists": {"early": {}}})), "lists"),
+        ] {
+            let response = operator.send("/featureops.v1.ChangeService/PlanFile", &request);
+            assert_eq!(response.status(), 400, "{response:?}");
+            assert_says(response.body(), field);
+        }
+    });
+}
+
+#[test]
+fn a_plan_asks_for_a_list_only_if_either_side_has_changed_it() {
+    play(|operator| {
+        write(operator, "early.txt", "ann\nbo");
+        apply(
+            operator,
+            &keep_labs(operator, &json!({"list": "early.txt"})),
+        );
+        let needed = |users: [&str; 2]| {
+            let digest = list_digest(&users.map(str::to_owned)).to_string();
+            let fields = json!({"segments": {"early": {}}, "listDigests": {"early": digest}});
+            plan_file(operator, fields)["neededLists"].clone()
+        };
+
+        assert_eq!(needed(["bo", "ann"]), json!([]));
+        assert_eq!(needed(["ann", "cy"]), json!(["early"]));
+        operator.run("segment add early --unit di");
+        assert_eq!(needed(["ann", "bo"]), json!(["early"]));
+    });
+}
+
+#[test]
+fn a_write_after_the_files_were_compared_with_their_export_is_a_conflict() {
+    play(|operator| {
+        operator.run("segment set big --clause 'seats = 1'");
+        let name = json!({"name": format!("{PRODUCTION}/segments/big")});
+        let read = operator.api("SegmentService/GetSegment", &name);
+        let fields = json!({
+            "segments": {"big": {"owner": "sales"}},
+            "exports": {"segments.big": {"changedSide": "FILE", "etag": read["etag"]}},
+        });
+        assert_eq!(
+            plan_file(operator, fields.clone())["paths"],
+            json!(["segments.big"])
+        );
+
+        operator.run("segment set big --add-clause 'age = 1'");
+        let plan = plan_file(operator, fields);
+        assert_eq!(plan["paths"], json!([]));
+        assert_eq!(plan["conflicts"][0]["path"], "segments.big");
     });
 }
