@@ -155,6 +155,7 @@ class Pages(NodeTest):
         node.run("flag set leaf --update --prerequisite base=on")
         node.run("flag on leaf")
         node.run("flag force base --unit ada --variant off")
+        node.run("--environment staging segment add crew --unit lee")
         self.assertNotIn("for everyone", console_page(node, "environments"))
         comparison = console_page(node, "flags/base/environments")
         self.assertRegex(comparison, "<ins>.*Override for ada.*its own segments")

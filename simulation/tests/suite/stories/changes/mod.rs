@@ -4,6 +4,7 @@ mod amending;
 mod company;
 mod files;
 mod late;
+mod open_forms;
 mod reference;
 mod requests;
 mod schedules;

@@ -8,6 +8,7 @@ mod checks;
 mod completeness;
 mod crowd;
 pub mod doors;
+mod forms;
 mod operations;
 mod options;
 mod planted;

@@ -9,6 +9,7 @@ use regex_lite::Regex;
 use super::cells::SEED;
 use super::checks::Finding;
 use super::doors::browser::{self, Browser, Tag, tags, unescape};
+use super::forms;
 use super::operations::OPERATIONS;
 use super::report::Report;
 use super::situations::{self, SITUATIONS, Situation};
@@ -292,7 +293,9 @@ fn no_page_of_any_situation_names_a_command_or_a_key() {
             sentences.retain(|sentence| read.insert(sentence.clone()));
 
             let faults = sentences.iter().flat_map(|sentence| rules.faults(sentence));
-            let findings = faults.map(|fault| (CHECK, fault)).collect();
+            let mut findings: Vec<_> = faults.map(|fault| (CHECK, fault)).collect();
+            let unread = forms::faults(&page).into_iter();
+            findings.extend(unread.map(|fault| (forms::CHECK, fault)));
             report.add(&replay, &format!("{address}\n"), findings, true);
             kinds.extend(
                 FOLLOWED

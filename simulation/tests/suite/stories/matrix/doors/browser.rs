@@ -13,7 +13,7 @@ use crate::stories::matrix::world::World;
 /// The button with which a person accepts what a write disturbs.
 const ACCEPT: &str = "Go ahead";
 /// What a review says if saving would overwrite a colleague's edit.
-const CONFLICT: &str = "while you were editing";
+const CONFLICT: &str = "Your edit conflicts with theirs";
 const PASSWORD: &str = "correct horse battery";
 
 /// What a person does on a page.
@@ -86,7 +86,7 @@ fn content(page: &str) -> &str {
     &page[page.find("<main").unwrap_or(0)..]
 }
 
-fn forms(page: &str) -> impl Iterator<Item = &str> {
+pub fn forms(page: &str) -> impl Iterator<Item = &str> {
     let rests = page.match_indices("<form").map(|(start, _)| &page[start..]);
     rests.map(|rest| &rest[..rest.find("</form>").unwrap()])
 }
@@ -105,10 +105,15 @@ fn values(form: &str, button: &str) -> Vec<(String, String)> {
     let mut values: Vec<(String, String)> = Vec::new();
     let mut is_first_option = false;
     let mut is_in_select = false;
+    // For each open fieldset, whether it is disabled. A browser sends no field of such a one.
+    let mut fieldsets = Vec::new();
     for tag in tags(form) {
         let value = tag.get("value");
         let is_choice = matches!(tag.get("type").as_deref(), Some("checkbox" | "radio"));
         match (tag.name, tag.get("name")) {
+            ("fieldset", _) => fieldsets.push(tag.has("disabled")),
+            ("/fieldset", _) => fieldsets.truncate(fieldsets.len() - 1),
+            ("input" | "textarea" | "select", _) if fieldsets.contains(&true) => {}
             ("input", Some(name)) if !is_choice || tag.has("checked") => {
                 values.push((name, value.unwrap_or_default()))
             }
