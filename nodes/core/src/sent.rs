@@ -4,7 +4,7 @@
 //! mask, draws a seed or compiles a document. A retry may therefore become a different command.
 //!
 //! The hash covers the request as the client sent it, except for what may differ in a retry: the request id, `validate_only`,
-//! etags (a client that reads again before it retries has a new one), and fields that only the server fills.
+//! etags and the base of a flag (a client that reads again before it retries has new ones), and fields that only the server fills.
 
 use std::sync::Arc;
 
@@ -218,6 +218,7 @@ impl Meant for v1::SetFlagRequest {
         self.request_id = String::new();
         self.validate_only = false;
         self.etag = String::new();
+        self.base = None;
 
         // With an update mask, only the named fields count. The client read the others, and they may differ in a retry.
         let named = self
@@ -349,6 +350,7 @@ mod tests {
 
         let again = SetFlagRequest {
             etag: "e".into(),
+            base: Some(flag.clone()),
             validate_only: true,
             ..set(filled)
         };

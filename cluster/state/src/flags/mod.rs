@@ -326,6 +326,15 @@ impl History {
         // The state machine wrote them, and a snapshot's are decoded once when it is read.
         versions.filter_map(|bytes| FlagVersionRecord::decode(bytes.as_ref()).ok())
     }
+
+    /// The definition that the flag had while it had this etag. `None` if that version is not kept.
+    #[must_use]
+    pub fn definition_with_etag(&self, etag: &str) -> Option<Flag> {
+        let number: u64 = etag.strip_prefix('d')?.parse().ok()?;
+        self.newest_first()
+            .find(|version| version.flag_version == number)?
+            .definition
+    }
 }
 
 /// Records of an environment above an id, by id.

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use featureops_proto::Collection::Flags;
-use featureops_proto::internal::flag::{FIELDS, has_whole_floats, variant_meaning_off};
+use featureops_proto::internal::flag::{FIELDS, copy, has_whole_floats, variant_meaning_off};
 use featureops_proto::v1;
 use featureops_terminal::failure::{Exit, Failure, present};
 use featureops_terminal::render::split_pair;
@@ -322,9 +322,12 @@ fn confirm_resets(session: &Session, write: &WriteArgs, reset: &[String]) -> Res
 
 /// Adds what a flag's first prerequisites need in order to take effect, unless the options name the default.
 fn gate_by_prerequisites(before: &v1::Flag, flag: &mut v1::Flag, mask: &mut Vec<String>) {
+    let mut after = before.clone();
+    for path in mask.iter() {
+        copy(&mut after, flag, path);
+    }
+
     if mask.iter().all(|path| path != "default_variant")
-        && let Ok(mut after) =
-            featureops_core::definition::merge(before.clone(), flag.clone(), mask)
         && featureops_text::internal::review::gate_by_prerequisites(before, &mut after)
     {
         progress(

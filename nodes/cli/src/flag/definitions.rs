@@ -171,14 +171,8 @@ fn of_flags_files(source: &Source, id: &str) -> Result<Definitions, Failure> {
     }
 
     for (key, flag) in &mut file.flags {
-        // A node works out the buckets that a file leaves out.
-        let has_buckets = |rule: &v1::Rule| matches!(&rule.serve, Some(v1::rule::Serve::Split(split)) if !split.runs.is_empty());
-        if !flag.rules.iter().any(has_buckets) {
-            let fault = |error: featureops_proto::log::Refusal| {
-                Failure::usage(format!("{}: {}", source.place("flags", key), error.message))
-            };
-            featureops_state::settle_sticky_splits(flag, None).map_err(fault)?;
-        }
+        *flag = featureops_core::plan::with_first_buckets(std::mem::take(flag))
+            .map_err(|fault| Failure::usage(format!("{}: {fault}", source.place("flags", key))))?;
     }
 
     Ok(Definitions {

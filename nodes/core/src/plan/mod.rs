@@ -201,6 +201,19 @@ pub fn fitted(mut rule: Rule) -> Rule {
     rule
 }
 
+/// A flag of a file that gives no buckets, with those that a node would give it as a new flag. For use without a node.
+///
+/// # Errors
+/// Says why a node would refuse one of its splits.
+pub fn with_first_buckets(mut flag: Flag) -> Result<Flag, String> {
+    let has_buckets =
+        |rule: &Rule| matches!(&rule.serve, Some(Serve::Split(split)) if !split.runs.is_empty());
+    if !flag.rules.iter().any(has_buckets) {
+        settle_sticky_splits(&mut flag, None).map_err(|refused| refused.message)?;
+    }
+    Ok(flag)
+}
+
 /// The present flag with the edit, or the wanted flag alone if it replaces the whole definition.
 fn merged(
     read: Option<&Flag>,

@@ -8,7 +8,9 @@ use featureops_proto::v1::{Condition, Flag, Rule};
 
 use super::share::{ALL, same_conditions, share};
 
-pub(crate) fn excludes(flag: &Flag, rule: &Rule) -> bool {
+/// Whether a rule gives all of an audience the variant that means off.
+#[must_use]
+pub fn excludes(flag: &Flag, rule: &Rule) -> bool {
     // A ramp from 0% excludes nobody for long.
     let is_ramp = matches!(rule.serve, Some(Serve::Ramp(_)));
     !rule.conditions.is_empty()

@@ -3,7 +3,7 @@
 use featureops_automation::webhooks;
 use featureops_core::access::grant;
 use featureops_core::consequences::ViableSchedules;
-use featureops_core::definition::{changed, flag as definition};
+use featureops_core::plan::Current;
 use featureops_core::refusal::Hinted as _;
 use featureops_core::request::required;
 use featureops_core::{consequences, refusal};
@@ -21,6 +21,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::{Caller, describe};
 use crate::consequences::kept_rules;
+use crate::services::flag::set_command;
 
 pub(super) const MAX_STEPS: usize = 64;
 
@@ -229,24 +230,9 @@ fn command(
     key: &str,
     step: Step,
 ) -> Result<Option<Command>, Status> {
-    let compile = |flag: &Flag| {
-        featureops_evaluation::check(flag, &state.environment(environment)).map_err(|error| {
-            refusal::invalid(
-                &format!("flag.{}", error.path),
-                &error.value,
-                &error.message,
-            )
-        })
-    };
-
     Ok(Some(match step {
         Step::SetFlag(set) => {
-            let flag = definition(required(set.flag, "flag")?);
-            compile(&flag)?;
-            Command::SetFlag(log::SetFlag {
-                flag: Some(flag),
-                etag: set.etag,
-            })
+            Command::SetFlag(set_command(set, &Current::of(state, environment, key))?)
         }
         Step::ArchiveFlag(archive) => Command::ArchiveFlag(log::ArchiveFlag {
             name: archive.name,
@@ -267,17 +253,14 @@ fn command(
                 .as_ref()
                 .and_then(|schedule| schedule.action.as_ref());
 
-            if let (Some(schedule::Action::Change(change)), Some(flag)) =
-                (action, state.flag(environment, key))
-            {
+            let current = Current::of(state, environment, key);
+            if let (Some(schedule::Action::Change(change)), Some(_)) = (action, &current.flag) {
                 // A stage builds on the one before it, which has not run yet.
-                compile(&changed(
-                    flag,
-                    &v1::ScheduledChange {
-                        base: None,
-                        ..change.clone()
-                    },
-                )?)?;
+                let whole = v1::ScheduledChange {
+                    base: None,
+                    ..change.clone()
+                };
+                featureops_core::plan::scheduled(&whole, &current)?.checked(&current)?;
             }
 
             Command::CreateSchedule(log::CreateSchedule {

@@ -8,6 +8,7 @@ use featureops_evaluation::lint::{self, covers, opposite};
 use featureops_language::request::Step;
 use featureops_language::{self as language, Action, Intent, USER};
 use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::log::Draws;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::{Condition, Flag, Rule};
@@ -19,12 +20,12 @@ use super::catalog::{Values, plain_text};
 use super::declined::Declined;
 
 pub fn edited(flag: &Flag, edit: &Edit) -> Result<Flag, Declined> {
-    edited_after(flag, &[], edit)
+    edit::apply(&flag.name, Some(flag), edit).map_err(|status| Declined::impossible(&status))
 }
 
-/// `past` has the flag's definitions, newest first.
-fn edited_after(flag: &Flag, past: &[Flag], edit: &Edit) -> Result<Flag, Declined> {
-    edit::apply_with_past(flag, edit, past.iter().cloned())
+/// The flag after an edit that may give a share, which then reaches the users that it reached before.
+pub fn edited_with_draws(flag: &Flag, edit: &Edit, draws: &Draws) -> Result<Flag, Declined> {
+    edit::apply_drawn(flag, edit, draws, std::iter::empty())
         .map_err(|status| Declined::impossible(&status))
 }
 
@@ -40,8 +41,8 @@ pub struct Target {
     pub attribute: String,
     pub turns_off: bool,
     pub everyone: bool,
-    /// The flag's definitions, newest first. A share that returns finds its users by them.
-    pub past: Arc<[Flag]>,
+    /// A share that returns finds its users by them.
+    pub draws: Arc<Draws>,
 }
 
 /// The audience of a share that names none: that of the one percentage rule, or else everyone.
@@ -89,6 +90,7 @@ impl Target {
     pub fn new(
         flag: &Flag,
         past: &[Flag],
+        draws: Draws,
         step: &Step,
         intent: &Intent,
         values: &Values,
@@ -204,7 +206,7 @@ impl Target {
             },
             is_exclusive: intent.only || (is_exception && !turns_off && !can_turn_off),
             turns_off,
-            past: past.into(),
+            draws: Arc::new(draws),
             everyone: intent.everyone,
         })
     }
@@ -314,7 +316,7 @@ impl Target {
             .edits(flag, basis_points)
             .iter()
             .try_fold(flag.clone(), |flag, edit| {
-                edited_after(&flag, &self.past, edit)
+                edited_with_draws(&flag, edit, &self.draws)
             })?;
         self.exceptions.iter().try_fold(served, |flag, conditions| {
             let off = edited(
@@ -476,6 +478,7 @@ mod tests {
             let target = Target::new(
                 &flag,
                 &[],
+                Draws::default(),
                 &step,
                 &intent,
                 &Values::default(),

@@ -1,6 +1,7 @@
 //! Names a command in a few words, for the title of its review.
 
 use featureops_automation::campaigns::actor::price_bounds;
+use featureops_core::plan::Current;
 use featureops_proto::internal::stages::{effective_stages, stages_option};
 use featureops_proto::log::change_campaign::Change as CampaignStep;
 use featureops_proto::log::entry::Command;
@@ -481,7 +482,8 @@ fn describe_schedule(state: &State, environment: &str, schedule: Option<&Schedul
     let Some(schedule::Action::Change(change)) = &schedule.action else {
         return format!("archive the flag {key} on {time}");
     };
-    let mut old = state.flag(environment, key).unwrap_or_default();
+    let current = Current::of(state, environment, key);
+    let mut old = current.flag.clone().unwrap_or_default();
     if let Some(intent) = &schedule.intent {
         return format!(
             "{} on {time}",
@@ -494,7 +496,7 @@ fn describe_schedule(state: &State, environment: &str, schedule: Option<&Schedul
         .iter()
         .for_each(|base| old.rules.clone_from(&base.rules));
 
-    let Ok(new) = featureops_core::definition::changed(old.clone(), change) else {
+    let Ok(new) = super::merges::after_schedule(&old, change, &current) else {
         return format!("change the flag {key} on {time} in a way that cannot be shown");
     };
     let [old, new] = [old, new].map(|flag| words::flag(&flag));

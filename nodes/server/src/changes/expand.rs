@@ -1,13 +1,11 @@
-//! Turns a request's small edits into one write for each flag, with the schedules of their start and end.
+//! Turns a request's small edits into writes of their flags, with the schedules of their start and end.
 
-use std::collections::BTreeMap;
-
+use featureops_core::plan::Current;
 use featureops_core::refusal::Hinted as _;
-use featureops_core::request::required;
 use featureops_core::targeting::share::same_conditions;
 use featureops_core::targeting::{edit, intent};
-use featureops_core::{definition, rebase, refusal, request};
-use featureops_proto::internal::flag::set_fields;
+use featureops_core::{definition, refusal, request};
+use featureops_proto::internal::flag::{differing, set_fields};
 use featureops_proto::internal::targeting::{edits, is_launch};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
@@ -21,7 +19,9 @@ use featureops_text::format::key_of;
 use prost_types::{FieldMask, Timestamp};
 use tonic::Status;
 
+use super::merges::{self, after_schedule};
 use super::moved_end;
+use super::writes::{self, Part, Writes};
 use crate::caller::Caller;
 
 /// Leaves room for a change's other operations.
@@ -34,6 +34,8 @@ pub struct Expanded {
     pub intent: Option<ScheduleIntent>,
     /// The schedule that takes its place, if it ends the change.
     pub end: Option<Schedule>,
+    /// The writes that take its place once the earlier steps are known, because those may change their flag.
+    pub deferred: Option<Writes>,
 }
 
 impl From<Operation> for Expanded {
@@ -42,18 +44,23 @@ impl From<Operation> for Expanded {
             operation,
             intent: None,
             end: None,
+            deferred: None,
         }
     }
 }
 
-/// All edits of one flag.
+/// The ends that a request schedules, and those that they replace.
+#[derive(Default)]
+struct Ends {
+    new: Vec<Expanded>,
+    moved: Vec<Schedule>,
+}
+
+/// Edits of one flag, and what they make of it.
 struct Edited {
-    /// The place of its write among the operations.
-    index: usize,
     before: Option<Flag>,
-    after: Option<Flag>,
+    after: Flag,
     edits: Vec<Edit>,
-    end_time: Option<Timestamp>,
 }
 
 /// The id under which an end is checked on a copy of the state. It gets its real one when the change applies.
@@ -67,161 +74,163 @@ pub fn expand(
     change: &ChangeRequest,
 ) -> Result<Vec<Expanded>, Status> {
     let mut all = Vec::<Expanded>::new();
-    let mut by_flag = BTreeMap::<&str, Edited>::new();
-    let mut ends = Vec::new();
-    let mut moved = Vec::new();
-    for step in &change.operations {
-        let operation = required(step.request.as_ref(), "change.operations.request")?;
-        let Operation::EditFlag(request) = operation else {
-            all.push(operation.clone().into());
-            continue;
-        };
-
-        super::authorize(caller, operation, &[])?;
-        let key = request::name(&request.name, Collection::Flags, "change.operations.name")?.id;
-        if let (None, Some(time)) = (&request.edit, request.end_time) {
-            let (end, replaced) = end_of_write(state, change, &caller.environment, key, time)?;
-            moved.extend(replaced);
-            ends.push(rehearsed_end(caller, state, end));
-            continue;
-        }
-
-        let edited = by_flag.entry(key).or_insert_with(|| {
-            all.push(operation.clone().into());
-            let before = state.flag(&caller.environment, key);
-            Edited {
-                index: all.len() - 1,
-                after: before.clone(),
-                before,
-                edits: Vec::new(),
-                end_time: request.end_time,
+    let mut ends = Ends::default();
+    for part in writes::parts(state, change)? {
+        match part {
+            Part::Other(operation) => match operation.as_ref() {
+                Operation::EditFlag(request) => {
+                    let key = authorized_key(caller, &operation, &request.name)?;
+                    let time = request.end_time.unwrap_or_default();
+                    add_end_of_write(caller, state, change, key, time, &mut ends)?;
+                }
+                _ => all.push(Expanded::from(*operation)),
+            },
+            Part::Writes(writes) => {
+                let cancelled = cancelled_by(caller, state, change, &writes);
+                all.push(one_write(caller, state, change, writes, &mut ends)?);
+                for cancel in cancelled {
+                    if all.iter().all(|step| step.operation != cancel.operation) {
+                        all.push(cancel);
+                    }
+                }
             }
-        });
-
-        if edited.end_time != request.end_time {
-            return Err(refusal::invalid(
-                "end_time",
-                "",
-                "must be the same for all edits of one flag",
-            ));
-        }
-
-        let wanted = required(request.edit.as_ref(), "change.operations.edit")?;
-        let history = state.flag_history(&caller.environment, key);
-        let past = history
-            .iter()
-            .flat_map(|history| history.newest_first())
-            .filter_map(|version| version.definition);
-
-        let flag = match &edited.after {
-            Some(held) => edit::apply_with_past(held, wanted, past)?,
-            None => edit::apply(&request.name, None, wanted)?,
-        };
-
-        if let Edit::TurnOff(audience) = wanted
-            && change.apply_time.is_none()
-        {
-            all.extend(overtaken(
-                caller,
-                state,
-                &flag,
-                &audience.conditions,
-                request.end_time,
-            ));
-        }
-
-        edited.after = Some(flag);
-        edited.edits.push(wanted.clone());
-    }
-
-    for (key, edited) in by_flag {
-        if let Some((old, time)) =
-            repeated(caller, state, change, key, &edited)?.zip(edited.end_time)
-        {
-            checked_end(state, change, time, edited.before)?;
-            ends.push(rehearsed_end(caller, state, moved_end::at(&old, time)));
-            moved.push(old);
-            continue;
-        }
-
-        let mut flag = definition::flag(edited.after.unwrap_or_default());
-        let mut paths = Vec::new();
-        let mut start = None;
-        if let Some(before) = &edited.before {
-            edit::number_new_rules(
-                before,
-                &mut flag,
-                state.highest_rule_number(&caller.environment, key),
-            );
-
-            paths = rebase::changed_fields(before, &flag);
-            start = intent::start(&change.name, before, edited.edits);
-        }
-
-        if let Some(time) = edited.end_time {
-            // Another schedule may give the end something to take back, as when this change extends it.
-            let has_company =
-                start.is_some() && !state.pending_schedules(&caller.environment, key).is_empty();
-            let before = checked_end(
-                state,
-                change,
-                time,
-                edited.before.filter(|_| has_company || !paths.is_empty()),
-            )?;
-
-            let ending = start.as_ref().map(|start| intent::end(start, &before));
-            let title = ending
-                .as_ref()
-                .map(|end| format!(": {:.500}", intent::title(end, key)))
-                .unwrap_or_default();
-
-            let end = Schedule {
-                time: Some(time),
-                description: format!("Take back the change {}{title}", key_of(&change.name)),
-                intent: ending.map(Box::new),
-                ..undoing(before, &flag, &paths)
-            };
-
-            ends.push(rehearsed_end(caller, state, end));
-        }
-
-        if let Some(write) = all.get_mut(edited.index) {
-            write.operation = Operation::SetFlag(set_fields(flag, paths, String::new()));
-            write.intent = start;
         }
     }
 
-    for old in moved {
+    for old in ends.moved {
         replace_write(&mut all, change, old);
     }
-    all.extend(ends);
+    all.extend(ends.new);
     Ok(all)
 }
 
-/// The end of the running timed change that these edits repeat, if they change nothing and have an end of their own.
+/// Checks that the caller may make or request an operation on the flag `name`, before the flag is read for it.
+fn authorized_key<'a>(
+    caller: &Caller,
+    operation: &Operation,
+    name: &'a str,
+) -> Result<&'a str, Status> {
+    super::authorize(caller, operation, &[])?;
+    Ok(request::name(name, Collection::Flags, "change.operations.name")?.id)
+}
+
+/// The step that makes these writes. Their end is added to `ends`.
+fn one_write(
+    caller: &Caller,
+    state: &State,
+    change: &ChangeRequest,
+    writes: Writes,
+    ends: &mut Ends,
+) -> Result<Expanded, Status> {
+    if let [only @ Operation::SetFlag(_)] = writes.operations.as_slice()
+        && !writes.follow_step
+    {
+        return Ok(only.clone().into());
+    }
+
+    for operation in &writes.operations {
+        authorized_key(caller, operation, &writes.name)?;
+    }
+    if writes.follow_step {
+        let named = Flag {
+            name: writes.name.clone(),
+            ..Flag::default()
+        };
+        let stand_in = Operation::SetFlag(set_fields(named, Vec::new(), String::new()));
+        return Ok(Expanded {
+            deferred: Some(writes),
+            ..stand_in.into()
+        });
+    }
+
+    let end_time = writes.end_time()?;
+    let before = state.flag(&caller.environment, key_of(&writes.name));
+    let after = writes.result(state, before.as_ref())?;
+    let write = Operation::SetFlag(writes.as_one(after.clone(), before.as_ref(), before.as_ref()));
+    let Some(edits) = writes.only_edits() else {
+        return Ok(write.into());
+    };
+
+    let start = before
+        .as_ref()
+        .and_then(|before| intent::start(&change.name, before, edits.clone()));
+    if let Some(time) = end_time {
+        let edited = Edited {
+            before,
+            after,
+            edits,
+        };
+        if let Some(old) = repeated(caller, state, change, &edited)? {
+            checked_end(state, change, time, edited.before)?;
+            ends.add_move(caller, state, old, time);
+        } else {
+            let end = end_of_edits(state, change, &edited, start.as_ref(), time)?;
+            ends.add(caller, state, end, &edited.after);
+        }
+    }
+
+    Ok(Expanded {
+        intent: start,
+        ..write.into()
+    })
+}
+
+/// The schedule that takes back edits at `time`. `start` is their intent, if they have one.
+fn end_of_edits(
+    state: &State,
+    change: &ChangeRequest,
+    edited: &Edited,
+    start: Option<&ScheduleIntent>,
+    time: Timestamp,
+) -> Result<Schedule, Status> {
+    let name = &edited.after.name;
+    let key = key_of(name);
+    let paths = writes::written_paths(edited.before.as_ref(), &edited.after);
+
+    // Another schedule may give the end something to take back, as when this change extends it.
+    let pending = state.pending_schedules(merges::environment_of(name), key);
+    let has_company = start.is_some() && !pending.is_empty();
+    let returns_to = if has_company || !paths.is_empty() {
+        edited.before.clone()
+    } else {
+        None
+    };
+    let before = checked_end(state, change, time, returns_to)?;
+
+    let ending = start.map(|start| intent::end(start, &before));
+    let title = ending
+        .as_ref()
+        .map(|end| format!(": {:.500}", intent::title(end, key)))
+        .unwrap_or_default();
+
+    Ok(Schedule {
+        time: Some(time),
+        description: format!("Take back the change {}{title}", key_of(&change.name)),
+        intent: ending.map(Box::new),
+        ..undoing(before, &edited.after, &paths)
+    })
+}
+
+/// The end of the running timed change that these edits repeat, if they change nothing.
 fn repeated(
     caller: &Caller,
     state: &State,
     change: &ChangeRequest,
-    key: &str,
     edited: &Edited,
 ) -> Result<Option<Schedule>, Status> {
-    let (Some(now), Some(after), Some(_)) = (&edited.before, &edited.after, edited.end_time) else {
+    let Some(now) = &edited.before else {
         return Ok(None);
     };
-    let is_also_set = change.operations.iter().any(|step| {
-        matches!(&step.request, Some(Operation::SetFlag(set)) if set.flag.iter().any(|flag| flag.name == now.name))
-    });
-    if is_also_set || !rebase::changed_fields(now, after).is_empty() {
+    if !differing(now, &edited.after).is_empty() {
         return Ok(None);
     }
 
-    let ends = moved_end::candidates(state, change, &caller.environment, key);
+    let ends = moved_end::candidates(state, change, &caller.environment, key_of(&now.name));
     if intent::start(&change.name, now, edited.edits.clone()).is_some() {
         let end = moved_end::of_same_intent(ends, &edited.edits);
         return Ok(end.filter(|end| may_cancel(caller, end)));
     }
-    moved_end::of_same_write(ends, now, |ended| {
+    moved_end::of_same_write(ends, &merges::current_of(state, &now.name), |ended| {
         let apply = |flag: Flag, wanted| edit::apply(&now.name, Some(&flag), wanted).ok();
         edited.edits.iter().try_fold(ended, apply)
     })
@@ -232,7 +241,6 @@ fn replace_write(all: &mut Vec<Expanded>, change: &ChangeRequest, old: Schedule)
     let is_of_flag = |name: &str| key_of(name) == old.flag;
     all.retain(|step| match &step.operation {
         Operation::SetFlag(set) => !set.flag.iter().any(|flag| is_of_flag(&flag.name)),
-        Operation::EditFlag(edit) => !is_of_flag(&edit.name),
         _ => true,
     });
     if !moved_end::is_named(change, &old) {
@@ -257,48 +265,67 @@ fn may_cancel(caller: &Caller, schedule: &Schedule) -> bool {
             .is_some_and(|author| author.id == caller.principal.id)
 }
 
-/// An end, with the operation that checks it on a copy of the state.
-fn rehearsed_end(caller: &Caller, state: &State, end: Schedule) -> Expanded {
+impl Ends {
+    /// Adds the end of a write that leaves the flag as `started`.
+    fn add(&mut self, caller: &Caller, state: &State, mut end: Schedule, started: &Flag) {
+        let check = rehearsed_end(caller, state, &end);
+        merges::add_base_of_end(&mut end, started);
+        self.new.push(Expanded {
+            end: Some(end),
+            ..check.into()
+        });
+    }
+
+    /// Moves the running end `old` to `time`.
+    fn add_move(&mut self, caller: &Caller, state: &State, old: Schedule, time: Timestamp) {
+        let end = moved_end::at(&old, time);
+        let check = rehearsed_end(caller, state, &end);
+        self.new.push(Expanded {
+            end: Some(end),
+            ..check.into()
+        });
+        self.moved.push(old);
+    }
+}
+
+/// The operation that checks an end on a copy of the state.
+fn rehearsed_end(caller: &Caller, state: &State, end: &Schedule) -> Operation {
     let name = caller.name("schedules", &rehearsed_end_id(state, &end.flag));
-    let request = CreateScheduleRequest {
+    Operation::CreateSchedule(CreateScheduleRequest {
         schedule: Some(Schedule {
             name,
             ..end.clone()
         }),
         ..Default::default()
-    };
-
-    Expanded {
-        end: Some(end),
-        ..Operation::CreateSchedule(request).into()
-    }
+    })
 }
 
-/// The schedule that takes back what a change's `SetFlag` writes to this flag. If the write only repeats a running timed
-/// change, it is that change's end at the new time, and the old end comes second.
-fn end_of_write(
+/// Adds the schedule that takes back what a change's `SetFlag` writes to this flag. If the write only repeats a running timed
+/// change, that change's end is moved instead.
+fn add_end_of_write(
+    caller: &Caller,
     state: &State,
     change: &ChangeRequest,
-    environment: &str,
     key: &str,
     time: Timestamp,
-) -> Result<(Schedule, Option<Schedule>), Status> {
+    ends: &mut Ends,
+) -> Result<(), Status> {
     let is_of_flag = |name: &str| key_of(name) == key;
     let operations = change.operations.iter().flat_map(|step| &step.request);
-    let mut writes = Vec::new();
+    let mut sets = Vec::new();
     let mut edit_count = 0;
     for operation in operations {
         match operation {
             Operation::SetFlag(set) if set.flag.iter().any(|flag| is_of_flag(&flag.name)) => {
-                writes.push(set);
+                sets.push(set);
             }
             Operation::EditFlag(edit) if is_of_flag(&edit.name) => edit_count += 1,
             _ => {}
         }
     }
 
-    let ([set], 1, Some(before)) = (writes.as_slice(), edit_count, state.flag(environment, key))
-    else {
+    let current = Current::of(state, &caller.environment, key);
+    let ([set], 1, Some(before)) = (sets.as_slice(), edit_count, current.flag.clone()) else {
         return Err(refusal::invalid(
             "change.operations.edit",
             "",
@@ -307,22 +334,23 @@ fn end_of_write(
     };
 
     let before = definition::flag(before);
-    let written = super::merges::edit_of(set, &before);
-    let after = definition::changed(before.clone(), &written)?;
-    let paths = rebase::changed_fields(&before, &after);
+    let written = merges::edit_of(set, &before);
+    let after = after_schedule(&before, &written, &current)?;
+    let paths = differing(&before, &after);
     if paths.is_empty() {
         let (named, others): (Vec<_>, Vec<_>) =
-            moved_end::candidates(state, change, environment, key)
+            moved_end::candidates(state, change, &caller.environment, key)
                 .into_iter()
                 .partition(|end| moved_end::is_named(change, end));
-        let write = |ended| definition::changed(ended, &written).ok();
+        let write = |ended: Flag| after_schedule(&ended, &written, &current).ok();
         let old = match moved_end::only(named)? {
-            None => moved_end::of_same_write(others, &before, write)?,
+            None => moved_end::of_same_write(others, &current, write)?,
             chosen => chosen,
         };
         if let Some(old) = old {
             checked_end(state, change, time, Some(before))?;
-            return Ok((moved_end::at(&old, time), Some(old)));
+            ends.add_move(caller, state, old, time);
+            return Ok(());
         }
     }
     let before = checked_end(state, change, time, (!paths.is_empty()).then_some(before))?;
@@ -332,7 +360,33 @@ fn end_of_write(
         description: format!("Take back the change {}", key_of(&change.name)),
         ..undoing(before, &after, &paths)
     };
-    Ok((end, None))
+    ends.add(caller, state, end, &after);
+    Ok(())
+}
+
+/// The cancellations of the schedules that the switch-offs among these writes overtake.
+fn cancelled_by(
+    caller: &Caller,
+    state: &State,
+    change: &ChangeRequest,
+    writes: &Writes,
+) -> Vec<Expanded> {
+    let mut cancelled = Vec::new();
+    if change.apply_time.is_some() {
+        return cancelled;
+    }
+
+    for operation in &writes.operations {
+        if let Operation::EditFlag(request) = operation
+            && let Some(wanted @ Edit::TurnOff(audience)) = &request.edit
+            && let Some(held) = state.flag(&caller.environment, key_of(&writes.name))
+            && let Ok(flag) = edit::apply(&writes.name, Some(&held), wanted)
+        {
+            let until = request.end_time;
+            cancelled.extend(overtaken(caller, state, &flag, &audience.conditions, until));
+        }
+    }
+    cancelled
 }
 
 /// Cancels the schedules that would end an audience's lasting switch-off, and the launches that would reach nobody.
@@ -367,7 +421,8 @@ fn overtaken(
             };
 
             state.is_launch(&schedule.name)
-                || definition::changed(flag.clone(), &unrebased).is_ok_and(|after| !after.disabled)
+                || after_schedule(flag, &unrebased, &Current::default())
+                    .is_ok_and(|after| !after.disabled)
         }
         _ => false,
     };

@@ -1,43 +1,63 @@
-//! Keeps the base of each write that waits, and carries the write over to what others have changed since.
+//! Merges a write with what others have changed since its author read the resource, and keeps the base of each write that waits.
 
+use featureops_core::definition;
+use featureops_core::plan::{self, Base, Current, Source, Wanted, named_paths};
+use featureops_core::request::required;
 use featureops_core::targeting::timeline::Timeline;
-use featureops_core::{definition, rebase};
 use featureops_proto::internal::flag::{FIELDS, Kind, copy, differing};
-use featureops_proto::log::ChangeRecord;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::ask_step::Request as Operation;
-use featureops_proto::v1::schedule::{Action, State as Phase};
+use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{
     AskStep, ChangeRequest, Flag, Principal, Schedule, ScheduledChange, SetFlagRequest,
     SetSegmentRequest,
 };
 use featureops_state::State;
+use featureops_text::conflict::{self, Conflict, Sides};
 use featureops_text::format::key_of;
-use featureops_text::three_way::{self, Sides};
 use prost_types::{FieldMask, Timestamp};
 use tonic::Status;
 
-use super::expand::Expanded;
+use crate::caller::Caller;
 
-fn environment_of(name: &str) -> &str {
+pub(super) fn environment_of(name: &str) -> &str {
     name.split('/').nth(1).unwrap_or_default()
 }
 
-fn refused(name: &str, cause: &str) -> Status {
+pub(super) fn refused(name: &str, cause: &str) -> Status {
     Status::failed_precondition(format!("{}: {cause}", key_of(name)))
+}
+
+/// What a write of the flag with this resource name is planned against.
+pub(super) fn current_of(state: &State, name: &str) -> Current {
+    Current::of(state, environment_of(name), key_of(name))
+}
+
+/// What a schedule's change would make of `flag`, which takes the place of the current one. The change wins a conflict over
+/// one item.
+pub fn after_schedule(
+    flag: &Flag,
+    change: &ScheduledChange,
+    current: &Current,
+) -> Result<Flag, Status> {
+    let mut supposed = current.clone();
+    supposed.advance(flag);
+    let planned = plan::scheduled(change, &supposed)?.prevailing()?;
+    Ok(definition::flag(planned.stored))
 }
 
 /// The write as a change of only the fields that it alters. One that alters nothing keeps its own mask.
 pub fn edit_of(set: &SetFlagRequest, base: &Flag) -> ScheduledChange {
     let flag = set.flag.clone().map(definition::flag).unwrap_or_default();
-    let altered = Some(FieldMask {
-        paths: rebase::changed_fields(base, &flag),
-    })
-    .filter(|mask| !mask.paths.is_empty());
+    let mut paths = differing(base, &flag);
+
+    // A whole definition without an off variant inherits it.
+    paths.retain(|path| path != "off_variant" || flag.off_variant.is_some());
+    let altered = (!paths.is_empty()).then_some(FieldMask { paths });
     let given_mask = set
         .update_mask
         .clone()
-        .filter(|mask| rebase::named_paths(Some(mask)).is_some());
+        .filter(|mask| named_paths(Some(mask)).is_some());
     ScheduledChange {
         flag: Some(flag),
         update_mask: given_mask.or(altered),
@@ -69,7 +89,7 @@ fn as_base(flag: &Flag, change: &ScheduledChange, version: u64) -> Option<Flag> 
         flag_version: version,
         ..Flag::default()
     };
-    for path in rebase::named_paths(change.update_mask.as_ref())? {
+    for path in named_paths(change.update_mask.as_ref())? {
         copy(&mut base, flag, path);
     }
     definition::clear_maps(&mut base.rules);
@@ -106,7 +126,7 @@ pub fn base_of(
     let timeline = Timeline::of(state, environment, &schedule.flag)?;
     let version = timeline.flag.flag_version;
     let edited = change.flag.as_ref()?;
-    let paths = rebase::named_paths(change.update_mask.as_ref())?;
+    let paths = named_paths(change.update_mask.as_ref())?;
     let is_of_series = |other: &Schedule| {
         let is_reviewed = ["change-", "ask-"]
             .iter()
@@ -160,7 +180,7 @@ fn base_of_repeated_item(
     key: &str,
     edit: &ScheduledChange,
 ) -> Option<Flag> {
-    let paths = rebase::named_paths(edit.update_mask.as_ref())?;
+    let paths = named_paths(edit.update_mask.as_ref())?;
     if paths.iter().any(|path| path == "rules") {
         return None;
     }
@@ -168,38 +188,73 @@ fn base_of_repeated_item(
     as_base(&flag, edit, flag.flag_version)
 }
 
-/// Makes each end take back only the items that its start wrote, such as one override.
-pub fn with_bases_of_ends(mut all: Vec<Expanded>) -> Vec<Expanded> {
-    if all.iter().all(|step| step.end.is_none()) {
-        return all;
+/// Makes an end take back only the items that its start wrote, such as one override. `started` is the flag after that start.
+pub fn add_base_of_end(end: &mut Schedule, started: &Flag) {
+    if let (None, Some(Action::Change(undo))) = (&end.intent, &mut end.action) {
+        undo.base = as_base(started, undo, 0).or(undo.base.take());
     }
-    let written: Vec<Flag> = all
-        .iter()
-        .filter_map(|step| match &step.operation {
-            Operation::SetFlag(set) => set.flag.clone(),
-            _ => None,
-        })
-        .collect();
-
-    let ends = all.iter_mut().filter_map(|step| step.end.as_mut());
-    for end in ends.filter(|end| end.intent.is_none()) {
-        let started = written.iter().find(|flag| key_of(&flag.name) == end.flag);
-        if let (Some(started), Some(Action::Change(undo))) = (started, &mut end.action) {
-            undo.base = as_base(started, undo, 0).or(undo.base.take());
-        }
-    }
-    all
 }
 
-/// Turns a write that has a base into a plain write of the segment as it is now.
-pub fn merge_segment(state: &State, set: &mut SetSegmentRequest) -> Result<(), Status> {
+/// What happens to a write that conflicts with a later edit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum OnConflict {
+    /// It is refused, unless it has the present etag, which says that its author has reviewed the conflicts.
+    Refuse,
+    /// It wins, so that a preview can show the result beside the conflicts.
+    Name,
+}
+
+impl OnConflict {
+    fn check(self, name: &str, conflicts: &[Conflict], is_reviewed: bool) -> Result<(), Status> {
+        if self == Self::Name || is_reviewed {
+            return Ok(());
+        }
+        conflict::refusal(conflicts).map_err(|cause| refused(name, &cause))
+    }
+}
+
+/// Turns a write that has a base into a plain write of the flag as it is now, and returns its conflicts.
+pub fn merge_flag(
+    current: &Current,
+    set: &mut SetFlagRequest,
+    on_conflict: OnConflict,
+) -> Result<Vec<Conflict>, Status> {
+    let Some(base) = set.base.take() else {
+        return Ok(Vec::new());
+    };
+    let wanted = Wanted {
+        flag: required(set.flag.as_ref(), "flag")?,
+        paths: named_paths(set.update_mask.as_ref()),
+        source: Source::Written,
+    };
+    let planned = plan::plan(Base::Read(&base), wanted, current)?;
+    let Some(held) = &current.flag else {
+        return Ok(Vec::new());
+    };
+    on_conflict.check(&held.name, &planned.conflicts, set.etag == held.etag)?;
+
+    let paths = differing(held, &planned.stored);
+    if !paths.is_empty() {
+        set.update_mask = Some(FieldMask { paths });
+    }
+    set.etag.clone_from(&held.etag);
+    set.flag = Some(planned.write);
+    Ok(planned.conflicts)
+}
+
+/// Turns a write that has a base into a plain write of the segment as it is now, and returns its conflicts.
+pub fn merge_segment(
+    state: &State,
+    set: &mut SetSegmentRequest,
+    on_conflict: OnConflict,
+) -> Result<Vec<Conflict>, Status> {
     let (Some(base), Some(edited)) = (set.base.take(), &set.segment) else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     let name = &edited.name;
     let current = match state.segment(environment_of(name), key_of(name)) {
         Some(current) => current,
-        None if base.name.is_empty() => return Ok(()),
+        None if base.name.is_empty() => return Ok(Vec::new()),
         None => {
             return Err(refused(
                 name,
@@ -208,46 +263,54 @@ pub fn merge_segment(state: &State, set: &mut SetSegmentRequest) -> Result<(), S
         }
     };
 
-    let merged = three_way::segment(Sides {
+    let merged = plan::merge::segment(Sides {
         base: &base,
         edited,
         current: &current,
     });
-    three_way::refusal(&merged.conflicts).map_err(|cause| refused(name, &cause))?;
+    on_conflict.check(name, &merged.conflicts, set.etag == current.etag)?;
 
     set.etag = current.etag;
     set.segment = Some(merged.value);
-    Ok(())
+    Ok(merged.conflicts)
 }
 
-/// Merges each write of a segment that has a base.
-pub fn merge_segments(state: &State, operations: &mut [AskStep]) -> Result<(), Status> {
-    for step in operations {
-        if let Some(Operation::SetSegment(set)) = &mut step.request {
-            merge_segment(state, set)?;
-        }
+const fn has_base(operation: &Operation) -> bool {
+    match operation {
+        Operation::SetFlag(set) => set.base.is_some(),
+        Operation::SetSegment(set) => set.base.is_some(),
+        _ => false,
     }
-    Ok(())
 }
 
-/// A stored request without a base has only the whole new segment, which would undo a later edit.
-pub fn check_segments_have_bases(state: &State, record: &ChangeRecord) -> Result<(), Status> {
-    for step in record
-        .request
-        .iter()
-        .flat_map(|request| &request.operations)
-    {
-        if let Some(Operation::SetSegment(set)) = &step.request
-            && let (None, Some(segment)) = (&set.base, &set.segment)
-            && let Some(pin) = record.pins.get(&segment.name)
-            && *pin != state.pin(&segment.name)
-        {
-            let cause =
-                "the segment has changed, and this request would undo that; make the change again";
-            return Err(refused(&segment.name, cause));
+/// Merges each write of a flag or a segment that has a base, and removes that base. Returns the conflicts.
+pub fn merge_writes(
+    caller: &Caller,
+    operations: &mut [AskStep],
+    on_conflict: OnConflict,
+) -> Result<Vec<Conflict>, Status> {
+    // A conflict tells what the resource holds.
+    let requests = operations.iter().flat_map(|step| &step.request);
+    for operation in requests.filter(|operation| has_base(operation)) {
+        super::authorize(caller, operation, operations)?;
+    }
+
+    let replica = &caller.host.replica;
+    let mut conflicts = Vec::new();
+    for operation in operations.iter_mut().flat_map(|step| &mut step.request) {
+        match operation {
+            Operation::SetFlag(set) if set.base.is_some() => {
+                let name = &required(set.flag.as_ref(), "flag")?.name;
+                let current = replica.read(|state| current_of(state, name));
+                conflicts.extend(merge_flag(&current, set, on_conflict)?);
+            }
+            Operation::SetSegment(set) => {
+                conflicts.extend(replica.read(|state| merge_segment(state, set, on_conflict))?);
+            }
+            _ => {}
         }
     }
-    Ok(())
+    Ok(conflicts)
 }
 
 /// Stores with each operation what it is an edit of, so that a refresh can tell its edit from other people's.
@@ -299,79 +362,4 @@ fn can_be_stored(schedule: &Schedule) -> bool {
         ..Entry::default()
     };
     State::check_entry(&prost::Message::encode_to_vec(&entry)).is_ok()
-}
-
-/// The current flag with the edit of a stored request. `None` if the request does not say what it was an edit of.
-fn carried_flag(
-    state: &State,
-    record: &ChangeRecord,
-    set: &SetFlagRequest,
-    name: &str,
-) -> Result<Option<Flag>, String> {
-    let environment = environment_of(name);
-    let key = key_of(name);
-    let Some(timeline) = Timeline::of(state, environment, key) else {
-        return Ok(None);
-    };
-
-    // A request that was approved keeps its bases only in its schedules.
-    let steps = Vec::from_iter(record.steps.iter().filter(|step| step.flag == key));
-    if steps.is_empty() {
-        let start = record
-            .schedules
-            .iter()
-            .filter(|schedule| !featureops_state::changes::is_end(schedule))
-            .filter_map(|schedule| state.schedule(environment, key_of(schedule)))
-            .find(|schedule| schedule.flag == key && schedule.state() == Phase::Pending);
-        return match start.and_then(|schedule| schedule.action) {
-            Some(Action::Change(change)) if change.base.is_some() => {
-                timeline.merged(&change, false).map(Some)
-            }
-            _ => Ok(None),
-        };
-    }
-
-    let Some(base) = steps.iter().find_map(|step| step.base.as_ref()) else {
-        return Err(
-            "it creates this flag, which someone else has created since; make the change again"
-                .to_owned(),
-        );
-    };
-    let edit = edit_of(set, base);
-    let sides = Sides {
-        base,
-        edited: &edit.flag.unwrap_or_default(),
-        current: &timeline.flag,
-    };
-    let merged = three_way::flag(sides, &edit.update_mask.unwrap_or_default().paths);
-    three_way::refusal(&merged.conflicts)?;
-    Ok(Some(merged.value))
-}
-
-/// Makes the writes of flags that a change has in common with its stored `record` apply to the flags as they are now.
-pub fn carry_over(
-    state: &State,
-    record: &ChangeRecord,
-    change: &mut ChangeRequest,
-) -> Result<(), Status> {
-    let stored = record
-        .request
-        .iter()
-        .flat_map(|request| &request.operations);
-    for step in &mut change.operations {
-        if stored.clone().all(|known| known.request != step.request) {
-            continue;
-        }
-        let Some(Operation::SetFlag(set)) = &mut step.request else {
-            continue;
-        };
-        let name = set.flag.as_ref().map(|flag| flag.name.clone());
-        let name = name.unwrap_or_default();
-        let carried = carried_flag(state, record, set, &name);
-        if let Some(flag) = carried.map_err(|cause| refused(&name, &cause))? {
-            set.etag.clone_from(&flag.etag);
-            set.flag = Some(definition::flag(flag));
-        }
-    }
-    Ok(())
 }

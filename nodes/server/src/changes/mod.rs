@@ -10,10 +10,12 @@ pub mod merges;
 mod moved_end;
 pub mod operation;
 pub mod outlook;
+pub mod refresh;
 mod review;
 pub mod rollout;
 mod segment_text;
 pub mod timeline;
+mod writes;
 
 use std::collections::BTreeSet;
 
@@ -21,6 +23,7 @@ use featureops_cluster::environment::BoxFuture;
 use featureops_core::access::grant::check;
 use featureops_core::access::rules;
 use featureops_core::capture::capture_with_warnings;
+use featureops_core::plan::Current;
 use featureops_core::refusal::Hinted as _;
 use featureops_core::request::required;
 use featureops_core::targeting::intent;
@@ -31,7 +34,7 @@ use featureops_proto::log::{ChangeRecord, Entry, ResumeFlag, change_record};
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{
-    AskStep, ChangeRequest, Flag, Principal, Schedule, ScheduledChange, SetFlagRequest, schedule,
+    AskStep, ChangeRequest, Environment, Flag, Principal, Schedule, ScheduledChange, schedule,
 };
 use featureops_proto::{timestamp, unix_ms};
 use featureops_state::State;
@@ -43,7 +46,10 @@ use prost_types::Timestamp;
 use tonic::Status;
 
 use self::expand::{Expanded, expand};
+use self::merges::OnConflict;
 use crate::caller::Caller;
+use crate::services::compiled::compiled_against;
+use crate::services::flag::set_command;
 
 /// Bound what a request's commands add to its review.
 const MAX_WARNINGS: usize = 200;
@@ -288,12 +294,40 @@ pub fn check_rights_last(
     Err(refusal::invalid(field, "", fix))
 }
 
-fn uses_shared_rules(set: &SetFlagRequest) -> bool {
-    set.update_mask.is_none()
-        && set
-            .flag
-            .as_ref()
-            .is_some_and(|flag| flag.targeting.contains("$ref"))
+/// The entry of a write that its handler cannot plan, because the `earlier` steps change its flag or replace the settings of
+/// its `environment`. Deferred writes become the step's operation. `None` for any other step.
+fn entry_after_steps(
+    caller: &Caller,
+    state: &State,
+    earlier: &[change_record::Step],
+    environment: Option<&Environment>,
+    step: &mut Expanded,
+) -> Result<Option<Entry>, Status> {
+    let mut after = None;
+    if let Some(writes) = step.deferred.take() {
+        let (rehearsal, _) = rehearsed(caller, state, earlier)?;
+        step.operation = Operation::SetFlag(writes.after_steps(state, &rehearsal)?);
+        after = Some(rehearsal);
+    }
+    let set = match &step.operation {
+        Operation::SetFlag(set) if after.is_some() || environment.is_some() => set,
+        _ => return Ok(None),
+    };
+
+    let key = key_of(&required(set.flag.as_ref(), "flag")?.name);
+    let mut current = Current::of(after.as_ref().unwrap_or(state), &caller.environment, key);
+    if let Some(environment) = environment {
+        current.environment.clone_from(environment);
+    }
+    let write = set_command(set.clone(), &current)?;
+    let title = |flag: &Flag| featureops_text::title::of_edit(current.flag.as_ref(), flag);
+
+    Ok(Some(Entry {
+        title: write.flag.iter().map(title).collect(),
+        compiled_against: Some(compiled_against(&state.environment(&caller.environment))),
+        command: Some(Command::SetFlag(write)),
+        ..Entry::default()
+    }))
 }
 
 /// Authorizes and compiles the operations, and tries them on a copy of the state.
@@ -324,7 +358,7 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
 
     // Before the handlers read, so that whatever changes in between makes the record outdated.
     let state = caller.host.replica.copy();
-    merges::merge_segments(&state, &mut given.operations)?;
+    merges::merge_writes(caller, &mut given.operations, OnConflict::Refuse)?;
     let mut record = ChangeRecord::default();
     let mut environment = None;
     let mut warnings = std::mem::take(&mut given.warnings);
@@ -337,14 +371,16 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
         "change.apply_time",
     )?;
 
-    let expanded = guardrails::after_metrics(caller, &state, expand(caller, &state, &given)?);
-    for Expanded {
-        operation,
-        intent,
-        end,
-    } in &merges::with_bases_of_ends(expanded)
-    {
-        let mut step = authorize(caller, operation, &given.operations)?;
+    for mut expanded in guardrails::after_metrics(caller, &state, expand(caller, &state, &given)?) {
+        let mut step = authorize(caller, &expanded.operation, &given.operations)?;
+        let settings = environment.as_ref();
+        let planned = entry_after_steps(caller, &state, &record.steps, settings, &mut expanded)?;
+        let Expanded {
+            operation,
+            intent,
+            end,
+            ..
+        } = &expanded;
 
         // Whoever edits only elsewhere can but ask.
         given.request_approval |= check_right(caller, operation, &step.flag).is_err();
@@ -362,9 +398,10 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
             ));
         }
 
-        let mut entry = match operation {
+        let mut entry = match (planned, operation) {
+            (Some(entry), _) => entry,
             // A rollout builds on what the earlier operations make of its flag.
-            Operation::StartRollout(start) => {
+            (None, Operation::StartRollout(start)) => {
                 let (after, _) = rehearsed(caller, &state, &record.steps)?;
                 let command =
                     rollout::start_command(&after, required(start.rollout.as_ref(), "rollout")?)?;
@@ -375,21 +412,7 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
                     ..Entry::default()
                 }
             }
-            Operation::SetFlag(set) if environment.is_some() && uses_shared_rules(set) => {
-                let flag = definition::flag(required(set.flag.clone(), "flag")?);
-                featureops_evaluation::check(&flag, required(environment.as_ref(), "environment")?)
-                    .map_err(refusal::uncompiled("flag"))?;
-                let set = featureops_proto::log::SetFlag {
-                    flag: Some(flag),
-                    etag: set.etag.clone(),
-                };
-
-                Entry {
-                    command: Some(Command::SetFlag(set)),
-                    ..Entry::default()
-                }
-            }
-            _ => {
+            (None, _) => {
                 let (entry, more) = captured(caller, operation).await?;
                 warnings.extend(more);
                 entry
@@ -425,6 +448,9 @@ async fn prepared(caller: &Caller, mut given: ChangeRequest) -> Result<ChangeRec
         };
 
         pin_target(caller, &state, operation, &mut step, &mut record);
+        for flag in refresh::promoted_flags(&entry) {
+            pin_definition(caller, &state, key_of(&flag.name), &mut record);
+        }
 
         record.steps.push(step);
     }
@@ -488,6 +514,12 @@ fn check_shape(given: &ChangeRequest) -> Result<(), Status> {
     Ok(())
 }
 
+/// Makes any later write of a flag outdate the request, also one of its labels.
+fn pin_definition(caller: &Caller, state: &State, key: &str, record: &mut ChangeRecord) {
+    let flag = state.flag(&caller.environment, key).unwrap_or_default();
+    record.flag_etags.insert(key.to_owned(), flag.etag);
+}
+
 /// Remembers what an operation's target looks like now, so that a later edit of it makes the request outdated.
 fn pin_target(
     caller: &Caller,
@@ -508,10 +540,13 @@ fn pin_target(
             if let Some(flag) = &flag
                 && merges::writes_single_label(set, flag)
             {
-                record
-                    .flag_etags
-                    .insert(step.flag.clone(), flag.etag.clone());
+                pin_definition(caller, state, &step.flag, record);
             }
+            step.base = flag.map(merges::base_of_step);
+        }
+        (Operation::RevertFlag(_), _) => {
+            pin_definition(caller, state, &step.flag, record);
+            let flag = state.flag(&caller.environment, &step.flag);
             step.base = flag.map(merges::base_of_step);
         }
         (

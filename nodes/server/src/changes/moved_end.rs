@@ -2,8 +2,9 @@
 //!
 //! A move cancels the end and schedules the same one again. It therefore needs the rights and approvals of both.
 
+use featureops_core::plan::{Base, Current, Source, Wanted, plan};
+use featureops_core::refusal;
 use featureops_core::targeting::share::{ALL, same_conditions};
-use featureops_core::{definition, refusal};
 use featureops_proto::internal::flag::differing;
 use featureops_proto::internal::targeting::edits;
 use featureops_proto::log::entry::Command;
@@ -12,12 +13,14 @@ use featureops_proto::v1::edit_flag_request::{Edit, Share};
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{ChangeRequest, ChangeReview, Flag, Schedule, ScheduledChange};
 use featureops_state::State;
+use featureops_text::conflict::listed;
 use featureops_text::format::key_of;
 use featureops_text::internal::timed::running_ends;
-use featureops_text::three_way::{self, Sides};
 use featureops_text::words;
 use prost_types::Timestamp;
 use tonic::Status;
+
+use super::merges::after_schedule;
 
 /// The ends of a flag that a request could move.
 pub fn candidates(
@@ -70,29 +73,33 @@ pub fn of_same_intent(mut ends: Vec<Schedule>, repeated: &[Edit]) -> Option<Sche
 }
 
 /// Whether the flag still has all values that the start of this end wrote.
-fn still_holds(undo: &ScheduledChange, now: &Flag) -> bool {
+fn still_holds(undo: &ScheduledChange, now: &Flag, current: &Current) -> bool {
     let (Some(earlier), Some(written), Some(mask)) = (&undo.flag, &undo.base, &undo.update_mask)
     else {
         return false;
     };
-    let sides = Sides {
-        base: earlier,
-        edited: written,
-        current: now,
+    let wanted = Wanted {
+        flag: written,
+        paths: Some(&mask.paths),
+        source: Source::Exact,
     };
-    differing(&three_way::flag(sides, &mask.paths).value, now).is_empty()
+    plan(Base::Read(earlier), wanted, current)
+        .is_ok_and(|again| differing(&again.write, now).is_empty())
 }
 
-/// The end of the edit that `write` repeats: after that end, `write` would bring back the flag as it is `now`.
+/// The end of the edit that `write` repeats: after that end, `write` would bring back the flag as it is now.
 pub fn of_same_write(
     mut ends: Vec<Schedule>,
-    now: &Flag,
+    current: &Current,
     write: impl Fn(Flag) -> Option<Flag>,
 ) -> Result<Option<Schedule>, Status> {
+    let Some(now) = &current.flag else {
+        return Ok(None);
+    };
     let is_as_now = |flag: &Flag| differing(flag, now).is_empty();
     ends.retain(|end| match (&end.intent, &end.action) {
-        (None, Some(Action::Change(undo))) if still_holds(undo, now) => {
-            let ended = definition::changed(now.clone(), undo).ok();
+        (None, Some(Action::Change(undo))) if still_holds(undo, now, current) => {
+            let ended = after_schedule(now, undo, current).ok();
             let repeated = ended.filter(|ended| !is_as_now(ended)).and_then(&write);
             repeated.is_some_and(|flag| is_as_now(&flag))
         }
@@ -109,7 +116,7 @@ pub fn only(mut ends: Vec<Schedule>) -> Result<Option<Schedule>, Status> {
     let ids = Vec::from_iter(ends.iter().map(|end| key_of(&end.name)));
     let problem = format!(
         "fits several running edits, whose ends are {}; to move one of them, cancel only that end in the same request",
-        three_way::listed(&ids, ", ")
+        listed(&ids, ", ")
     );
     Err(refusal::invalid("end_time", "", problem))
 }

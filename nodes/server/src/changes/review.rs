@@ -2,9 +2,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_core::targeting::share::serves;
+use featureops_core::targeting::exclusion::excludes;
+use featureops_core::targeting::share::{same_conditions, serves};
 use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{is_audience_rule, off_variant, on_variant};
+use featureops_proto::internal::targeting::variant_of_rest;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
@@ -417,8 +419,7 @@ fn lost_audiences(
         .filter(|version| version.definition.is_some())
         .take_while(|version| std::mem::replace(&mut is_edit, version.change == ChangeKind::Set))
         .filter_map(|version| Some((version.flag_version, version.definition?)));
-    let (version, lost) =
-        featureops_core::targeting::recall::replaced_by_release(old, new, versions)?;
+    let (version, lost) = replaced_by_release(old, new, versions)?;
     let warning = format!(
         "{key}: turning it on for everyone replaced {}, such as: {}. This does not bring them back; reverting to version {version} does.",
         plural(lost.len() as u64, "rule"),
@@ -428,6 +429,29 @@ fn lost_audiences(
         warning,
         format!("To revert, run 'featureops flag revert {key} --to {version}'."),
     ))
+}
+
+/// The rules that a release to everyone replaced, if `new` lowers that release to a share. They do not come back by themselves.
+/// Returns them with the version that had them last.
+fn replaced_by_release(
+    old: &Flag,
+    new: &Flag,
+    mut versions: impl Iterator<Item = (u64, Flag)>,
+) -> Option<(u64, Vec<Rule>)> {
+    let released = variant_of_rest(old).filter(|rest| Some(*rest) != off_variant(old))?;
+    if old.disabled || new.disabled || variant_of_rest(new).is_some() {
+        return None;
+    }
+
+    let (version, before) = versions.find(|(_, flag)| variant_of_rest(flag) != Some(released))?;
+    let is_lost = |rule: &&Rule| {
+        let mut later = old.rules.iter().chain(&new.rules);
+        !rule.conditions.is_empty()
+            && !excludes(&before, rule)
+            && !later.any(|kept| same_conditions(&kept.conditions, &rule.conditions))
+    };
+    let lost: Vec<Rule> = before.rules.iter().filter(is_lost).cloned().collect();
+    (!before.disabled && !lost.is_empty()).then_some((version, lost))
 }
 
 /// What an edit does that its audiences do not show.

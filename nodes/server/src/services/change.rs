@@ -25,6 +25,7 @@ use tonic::{Request, Response, Status};
 
 use crate::caller::Caller;
 use crate::changes;
+use crate::changes::merges::{OnConflict, merge_writes};
 use crate::services::scoped;
 use crate::services::sight::Sight;
 
@@ -76,7 +77,6 @@ fn is_visible(grant: Option<&Arc<Grant>>, record: &ChangeRecord) -> bool {
 fn drop_etag(operation: &mut Operation) -> Result<(), Status> {
     match operation {
         Operation::ArchiveFlag(request) => request.etag.clear(),
-        Operation::RevertFlag(request) => request.etag.clear(),
         Operation::UpdateSegmentUnits(_) | Operation::ImportFlags(_) => {
             return Err(refusal::coded(
                 ErrorCode::WrongState,
@@ -116,19 +116,17 @@ impl Changes {
     }
 
     /// A change that is sent back as it was read, as when only its time is amended, must not undo what others have edited since.
-    fn carried_over(
+    async fn prepare(
         &self,
         caller: &Caller,
-        mut change: ChangeRequest,
-    ) -> Result<ChangeRequest, Status> {
+        change: ChangeRequest,
+    ) -> Result<ChangeRecord, Status> {
         if change.version > 0
             && let Ok(stored) = self.stored(caller.grant(), &change.name)
         {
-            self.0
-                .replica
-                .read(|state| changes::merges::carry_over(state, &stored.value, &mut change))?;
+            return changes::refresh::prepare(caller, &stored.value, change).await;
         }
-        Ok(change)
+        changes::prepare(caller, change).await
     }
 
     async fn write(
@@ -180,11 +178,16 @@ impl ChangeService for Changes {
         &self,
         request: Request<v1::SubmitChangeRequest>,
     ) -> Reply<ChangeRequest> {
-        let change = required(request.get_ref().change.clone(), "change")?;
+        let mut change = required(request.get_ref().change.clone(), "change")?;
         let mut caller = self.caller(&request, &change.name)?;
         caller.is_viewer = request.get_ref().as_viewer;
-        let record = changes::prepare(&caller, self.carried_over(&caller, change)?).await?;
-        let previewed = record.request.unwrap_or_default();
+        let conflicts = merge_writes(&caller, &mut change.operations, OnConflict::Name)?;
+        let record = Box::pin(self.prepare(&caller, change)).await?;
+        let mut previewed = record.request.unwrap_or_default();
+        if let Some(review) = &mut previewed.review {
+            review.conflicts = conflicts.iter().map(ToString::to_string).collect();
+        }
+
         let sight = Sight::new(caller.grant());
         let answer = self.0.replica.read(|state| shown(state, previewed, sight));
         Ok(Response::new(answer))
@@ -221,7 +224,7 @@ impl ChangeService for Changes {
             }
 
             let names = changes::resources(&change);
-            changes::prepare(&caller, self.carried_over(&caller, change)?)
+            Box::pin(self.prepare(&caller, change))
                 .await
                 .inspect_err(|status| {
                     let grant = caller.grant().filter(|_| !request.validate_only);
@@ -261,10 +264,10 @@ impl ChangeService for Changes {
             .filter_map(|step| step.request.as_mut())
             .try_for_each(drop_etag)?;
 
-        self.0.replica.read(|state| {
-            changes::merges::check_segments_have_bases(state, &stored.value)?;
-            changes::merges::carry_over(state, &stored.value, &mut change)
-        })?;
+        self.0
+            .replica
+            .read(|state| changes::refresh::check_segments_have_bases(state, &stored.value))?;
+        let record = changes::refresh::prepare(&caller, &stored.value, change).await?;
 
         let etag = if request.etag.is_empty() {
             stored.etag
@@ -273,7 +276,7 @@ impl ChangeService for Changes {
         };
 
         let command = Command::SubmitChange(log::SubmitChange {
-            record: Some(changes::prepare(&caller, change).await?),
+            record: Some(record),
             etag,
         });
 

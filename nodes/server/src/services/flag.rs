@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use featureops_api::rpc::flag_service_server::FlagService;
 use featureops_core::access::grant::{Grant, granted};
-use featureops_core::definition::{flag as definition, merge};
 use featureops_core::page::Page;
+use featureops_core::plan::{Base, Current, Source, Wanted, named_paths, plan};
 use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
@@ -21,6 +21,7 @@ use featureops_serving::host::Host;
 use featureops_state::State;
 use tonic::{Request, Response, Status};
 
+use crate::changes::merges::{OnConflict, merge_flag};
 use crate::services::compiled::{compiled_against, settled};
 
 const MAX_DEPENDENTS: usize = 200;
@@ -177,65 +178,55 @@ impl FlagService for Flags {
     }
 }
 
+/// What a request writes to the `current` flag.
+pub(crate) fn set_command(
+    mut request: SetFlagRequest,
+    current: &Current,
+) -> Result<log::SetFlag, Status> {
+    merge_flag(current, &mut request, OnConflict::Refuse)?;
+    let wanted = Wanted {
+        flag: required(request.flag.as_ref(), "flag")?,
+        paths: named_paths(request.update_mask.as_ref()),
+        source: Source::Written,
+    };
+    let planned = plan(Base::Current, wanted, current)?.checked(current)?;
+
+    // A partial write depends on the fields that it omits, so it applies only to the version it was merged with.
+    let etag = match &current.flag {
+        Some(held) if wanted.paths.is_some() && request.etag.is_empty() => held.etag.clone(),
+        _ => request.etag,
+    };
+    Ok(log::SetFlag {
+        flag: Some(planned.write),
+        etag,
+    })
+}
+
 impl Flags {
-    async fn set(&self, from: &Sent, request: SetFlagRequest) -> Result<Flag, Status> {
-        let mut flag = required(request.flag, "flag")?;
-        let mut etag = request.etag;
-        let whole_name = flag.name.clone();
-        let name = name(&whole_name, Collection::Flags, "flag.name")?;
-        let environment = self
-            .0
-            .replica
-            .read(|state| state.environment(name.environment));
-
-        // Treat an empty mask as no mask, as is conventional. Otherwise it would write nothing and succeed.
-        if let Some(mask) = &request.update_mask
-            && !mask.paths.is_empty()
-            && mask.paths.iter().all(|path| path != "*")
-        {
-            let held = self
-                .0
-                .replica
-                .read(|state| state.flag(name.environment, name.id));
-
-            let held = held.ok_or_else(|| refusal::not_found("flag.name", &flag.name))?;
-            check_not_revived(&held)?;
-
-            // A partial write depends on the fields that it omits, so it applies only to the version it was
-            // merged with.
-            if etag.is_empty() {
-                etag.clone_from(&held.etag);
-            }
-            flag = merge(held.clone(), flag, &mask.paths)?;
-            featureops_core::definition::keep_meaning(&mut flag, &held, &mask.paths);
-        } else if let Some(held) = self
-            .0
-            .replica
-            .read(|state| state.flag(name.environment, name.id))
-        {
-            featureops_core::definition::keep_meaning_of_whole(&mut flag, &held);
-        }
-
-        let mut flag = definition(flag);
-        if let Some(held) = self
-            .0
-            .replica
-            .read(|state| state.flag(name.environment, name.id))
-        {
-            flag = featureops_core::definition::keep_buckets(flag, &held);
-        }
-
-        featureops_evaluation::check(&flag, &environment).map_err(refusal::uncompiled("flag"))?;
-        let command = entry::Command::SetFlag(log::SetFlag {
-            flag: Some(flag),
-            etag,
-        });
-
-        let write = Write::new(from, &request.request_id, request.validate_only, command);
-        let against = compiled_against(&environment);
+    async fn set(&self, from: &Sent, mut request: SetFlagRequest) -> Result<Flag, Status> {
+        let request_id = std::mem::take(&mut request.request_id);
+        let validate_only = request.validate_only;
+        let (command, against) = self.planned(request)?;
+        let write = Write::new(from, &request_id, validate_only, command);
         self.0
             .write_compiled(write, Some(against), named_flag)
             .await
+    }
+
+    /// The command of a write, and what it was compiled against.
+    fn planned(
+        &self,
+        request: SetFlagRequest,
+    ) -> Result<(entry::Command, CompiledAgainst), Status> {
+        let flag = required(request.flag.as_ref(), "flag")?;
+        let name = name(&flag.name, Collection::Flags, "flag.name")?;
+        let current = self
+            .0
+            .replica
+            .read(|state| Current::of(state, name.environment, name.id));
+
+        let command = entry::Command::SetFlag(set_command(request, &current)?);
+        Ok((command, compiled_against(&current.environment)))
     }
 
     async fn revert(&self, from: &Sent, request: RevertFlagRequest) -> Result<Flag, Status> {
@@ -284,23 +275,6 @@ impl Flags {
 
         Ok(against)
     }
-}
-
-/// Any write brings an archived flag back. A partial one would also serve rules and overrides that it does not name.
-fn check_not_revived(held: &Flag) -> Result<(), Status> {
-    if !held.archived {
-        return Ok(());
-    }
-
-    let key = id_of(&held.name, Collection::Flags);
-    let version = held.flag_version;
-    Err(refusal::coded(
-        featureops_proto::ErrorCode::WrongState,
-        format!("{key} is archived, and this edit would serve it again; restore it first"),
-    )
-    .hint(format!(
-        "first restore it with 'featureops flag revert {key} --to {version}'"
-    )))
 }
 
 /// Adds warnings about an imported flag's invalid parts.

@@ -13,7 +13,8 @@ mod start;
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::consequences::foresee;
-use featureops_core::definition::{keep_buckets, without_log};
+use featureops_core::definition::without_log;
+use featureops_core::plan::{self, Base, Current, Source, Wanted};
 use featureops_core::sent::Sent;
 use featureops_core::targeting::intent::uncopied_end;
 use featureops_core::{Write, refusal};
@@ -153,7 +154,7 @@ pub async fn promote(
     let replica = host.replica.clone();
     let wanted = request.clone();
     let planned = host
-        .beside(move || plan(&replica.copy(), &from, &to, &wanted))
+        .beside(move || promotion_of(&replica.copy(), &from, &to, &wanted))
         .await?;
     let promotion = planned?;
     // A change request has a review in place of this response.
@@ -234,7 +235,7 @@ fn told(done: &Done, differences: Vec<FlagDifference>) -> PromoteFlagsResponse {
     }
 }
 
-fn plan(
+fn promotion_of(
     state: &State,
     from: &str,
     to: &str,
@@ -275,24 +276,21 @@ fn plan(
         .collect();
 
     for (id, source) in &held {
-        let present = state.flag(to, id);
-        let mut flag = moved(source, to, id, present.as_ref());
-        state.recall_promoted_hashing(to, id, &mut flag);
-        if request.with_overrides {
-            flag.forced.extend(source.forced.clone());
-        }
-        if request.keep_labels != Some(false)
-            && let Some(present) = &present
-        {
-            let labels = FIELDS
-                .iter()
-                .filter(|(_, kind)| *kind == Kind::Label)
-                .map(|(path, _)| *path);
-
-            for path in labels.chain(["for_clients"]) {
-                copy(&mut flag, present, path);
-            }
-        }
+        let current = Current::of(state, to, id);
+        let present = current.flag.as_ref();
+        let copied = moved(
+            source,
+            Name::format(to, Collection::Flags, id),
+            present,
+            request,
+        );
+        let wanted = Wanted {
+            flag: &copied,
+            paths: None,
+            source: Source::Copied,
+        };
+        let planned = plan::plan(Base::Current, wanted, &current)?;
+        let flag = planned.write;
 
         for needed in &flag.prerequisites {
             let there = state
@@ -323,8 +321,8 @@ fn plan(
             ));
         }
 
-        let live = present.as_ref().filter(|flag| !flag.archived);
-        let mut fields = differing(live, &flag);
+        let live = present.filter(|flag| !flag.archived);
+        let mut fields = differing(live, &planned.stored);
         fields.retain(|field| request.with_overrides || field != "forced");
         if !fields.is_empty() || live.is_none() {
             let created = present.is_none();
@@ -417,38 +415,49 @@ fn held(state: &State, from: &str, named: &[String]) -> Result<BTreeMap<String, 
     Ok(held)
 }
 
-/// The flag for the target environment, with that environment's name, user overrides and buckets.
-fn moved(flag: &Flag, to: &str, id: &str, present: Option<&Flag>) -> Flag {
-    let copied = Flag {
-        name: Name::format(to, Collection::Flags, id),
+/// The flag under its `name` in the target environment, with what stays as it is `present` there.
+fn moved(
+    source: &Flag,
+    name: String,
+    present: Option<&Flag>,
+    request: &PromoteFlagsRequest,
+) -> Flag {
+    let mut flag = Flag {
+        name,
         forced: present
             .map(|present| present.forced.clone())
             .unwrap_or_default(),
-        // A flagd document cannot express it, so an import keeps the existing one.
-        safe_variant: match present {
-            Some(present) if flag.imported && flag.safe_variant.is_none() => {
-                present.safe_variant.clone()
-            }
-            _ => flag.safe_variant.clone(),
-        },
-        ..without_log(flag.clone())
+        ..without_log(source.clone())
+    };
+    if request.with_overrides {
+        flag.forced.extend(source.forced.clone());
+    }
+    let Some(present) = present else {
+        return flag;
     };
 
-    match present {
-        Some(present) => keep_buckets(copied, present),
-        None => copied,
+    // A flagd document cannot express it, so an import keeps the existing one.
+    if flag.imported && flag.safe_variant.is_none() {
+        flag.safe_variant.clone_from(&present.safe_variant);
     }
+    if request.keep_labels != Some(false) {
+        let labels = FIELDS
+            .iter()
+            .filter(|(_, kind)| *kind == Kind::Label)
+            .map(|(path, _)| *path);
+
+        for path in labels.chain(["for_clients"]) {
+            copy(&mut flag, present, path);
+        }
+    }
+    flag
 }
 
-/// Names of the fields that writing `flag` changes.
-fn differing(live: Option<&Flag>, flag: &Flag) -> Vec<String> {
-    // The write itself names a fault in a split.
-    let mut settled = flag.clone();
-    let _ = featureops_state::settle_sticky_splits(&mut settled, live);
-
+/// Names of the fields in which the `stored` copy differs from the flag that it replaces.
+fn differing(live: Option<&Flag>, stored: &Flag) -> Vec<String> {
     let nothing = Flag::default();
     let live = live.unwrap_or(&nothing);
-    let mut fields = featureops_proto::internal::flag::differing(live, &settled);
-    fields.extend((live.imported != flag.imported).then(|| "imported".to_owned()));
+    let mut fields = featureops_proto::internal::flag::differing(live, stored);
+    fields.extend((live.imported != stored.imported).then(|| "imported".to_owned()));
     fields
 }

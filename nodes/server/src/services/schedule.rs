@@ -5,9 +5,10 @@ use std::sync::Arc;
 use featureops_api::rpc::schedule_service_server::ScheduleService;
 use featureops_core::access::caller;
 use featureops_core::access::grant::granted;
-use featureops_core::definition::{changed, flag as definition};
+use featureops_core::definition::flag as definition;
 use featureops_core::names::check_flag_filter;
 use featureops_core::page::Page;
+use featureops_core::plan::{self, Current};
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
 use featureops_core::targeting::timeline::{LACKS_RIGHTS, Timeline};
@@ -296,11 +297,9 @@ fn write(
     let Some(Action::Change(change)) = &schedule.action else {
         return Ok(());
     };
-    let Some(held) = state.flag(environment, &schedule.flag) else {
-        return Ok(());
-    };
-    let flag = changed(held, change)?;
-    featureops_evaluation::check(&flag, &state.environment(environment))
+    let current = Current::of(state, environment, &schedule.flag);
+    let flag = plan::scheduled(change, &current)?.prevailing()?.write;
+    featureops_evaluation::check(&flag, &current.environment)
         .map_err(refusal::uncompiled("schedule.change.flag"))?;
     let entry = caller::entry(
         author.clone(),

@@ -28,6 +28,7 @@ use prost::Message as _;
 use prost_types::Struct;
 use tonic::{Request, Response, Status};
 
+use crate::changes::merges::{OnConflict, merge_segment};
 use crate::services::sight::Sight;
 use crate::services::{get, written};
 
@@ -107,7 +108,7 @@ impl SegmentService for Segments {
         let (from, mut request) = sent(request);
         self.0
             .replica
-            .read(|state| crate::changes::merges::merge_segment(state, &mut request))?;
+            .read(|state| merge_segment(state, &mut request, OnConflict::Refuse))?;
 
         let segment = required(request.segment, "segment")?;
         name(&segment.name, Collection::Segments, "segment.name")?;

@@ -20,6 +20,7 @@ use featureops_text::words;
 use prost::Message as _;
 use prost_types::Struct;
 
+pub use self::kept::item_of;
 use self::rules::{Roles, rules};
 
 #[derive(Debug, Clone, PartialEq)]

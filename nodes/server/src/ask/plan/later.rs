@@ -6,10 +6,11 @@
 use std::collections::BTreeSet;
 
 use featureops_automation::tasks::precondition::{END, STAGE, edited_rules};
-use featureops_core::definition::{changed, flag as definition};
-use featureops_core::rebase::changed_fields;
+use featureops_core::definition::flag as definition;
+use featureops_core::plan::Current;
 use featureops_core::targeting::intent;
 use featureops_evaluation::lint;
+use featureops_proto::internal::flag::differing;
 use featureops_proto::v1::{Flag, Rule, Schedule, ScheduleIntent, ScheduledChange, schedule};
 use featureops_text::format::key_of;
 use prost_types::FieldMask;
@@ -17,6 +18,7 @@ use prost_types::FieldMask;
 use super::Planner;
 use crate::ask::declined::Declined;
 use crate::ask::targeting::Target;
+use crate::changes::merges::after_schedule;
 
 const SWITCH: [&str; 2] = ["disabled", "disabled_serves_safe"];
 const MAX_LIMIT_HOURS: f64 = 366.0 * 24.0;
@@ -82,7 +84,7 @@ pub(super) fn remainder(schedule: &Schedule, by: Overtaking<'_>) -> Option<Sched
         } => (before, after, target),
     };
 
-    let fields = changed_fields(before, after);
+    let fields = differing(before, after);
     let is_whole = target.is_some_and(|target| {
         target.is_for_all() || target.is_exclusive || !target.exceptions.is_empty()
     });
@@ -155,6 +157,15 @@ pub(super) fn keep_order(target: &Target, before: &Flag, after: &mut Flag) {
 }
 
 impl Planner<'_> {
+    /// What the next step is planned against. `flag` is the flag as the steps so far leave it.
+    pub(super) fn current(&self, flag: &Flag) -> Current {
+        let replica = &self.caller.host.replica;
+        let mut current =
+            replica.read(|state| Current::of(state, &self.caller.environment, &self.intent.flag));
+        current.advance(flag);
+        current
+    }
+
     /// What a stage is meant to achieve, if the target is one audience.
     pub(super) fn intent_of(&self, target: &Target, basis_points: u32) -> Option<ScheduleIntent> {
         let is_plain = target.audiences.len() == 1
@@ -183,7 +194,7 @@ impl Planner<'_> {
     ) {
         let before = definition(before.clone());
         let after = definition(after.clone());
-        let mut paths: BTreeSet<String> = changed_fields(&before, &after).into_iter().collect();
+        let mut paths: BTreeSet<String> = differing(&before, &after).into_iter().collect();
 
         // The flag may be switched until then.
         if paths.is_empty() || (after.disabled && !before.disabled) {
@@ -218,6 +229,7 @@ impl Planner<'_> {
                 rules: after.rules,
                 default_variant: after.default_variant,
                 safe_variant: after.safe_variant,
+                off_variant: after.off_variant,
                 targeting: after.targeting,
                 disabled: after.disabled,
                 disabled_serves_safe: after.disabled_serves_safe,
@@ -288,13 +300,14 @@ impl Planner<'_> {
     }
 
     /// The flag as these schedules would have left it at the end of an earlier time limit.
-    pub(super) fn after_ends(flag: &Flag, cancelled: &[Schedule]) -> Flag {
+    pub(super) fn after_ends(&self, flag: &Flag, cancelled: &[Schedule]) -> Flag {
+        let current = self.current(flag);
         let ends = cancelled
             .iter()
             .filter(|schedule| key_of(&schedule.name).ends_with(END))
             .filter_map(change_of);
         ends.fold(flag.clone(), |flag, change| {
-            changed(flag.clone(), change).unwrap_or(flag)
+            after_schedule(&flag, change, &current).unwrap_or(flag)
         })
     }
 

@@ -25,7 +25,7 @@ use super::{Planner, basis_points, later, seconds};
 use crate::ask::catalog::Values;
 use crate::ask::declined::Declined;
 use crate::ask::search::versions;
-use crate::ask::targeting::{Target, edited};
+use crate::ask::targeting::{Target, edited, edited_with_draws};
 use crate::consequences::kept_rules::{self, Origin};
 
 /// Whether anybody gets something other than the variant that means off.
@@ -162,13 +162,11 @@ impl Planner<'_> {
             })
             .collect();
 
-        let flag = edited(
-            &flag,
-            &Edit::TurnOn(Share {
-                split: variants,
-                ..Share::default()
-            }),
-        )?;
+        let split = Edit::TurnOn(Share {
+            split: variants,
+            ..Share::default()
+        });
+        let flag = edited_with_draws(&flag, &split, &self.current(&flag).draws)?;
 
         self.overtake(Overtaking::Start);
         self.write_if_changed(format!("Serve {} of users", parts.join(" and ")), flag);
@@ -335,6 +333,7 @@ impl Planner<'_> {
         let target = Target::new(
             &editable,
             &past,
+            self.current(&flag).draws,
             self.request,
             &wanted,
             values,
@@ -384,7 +383,7 @@ impl Planner<'_> {
             None => self.retarget(intent, &target, &past, start, &mut last_stage)?,
         };
 
-        let original = Self::after_ends(&flag, &cancelled);
+        let original = self.after_ends(&flag, &cancelled);
         self.undo_later(
             &target,
             &original,
@@ -722,7 +721,7 @@ impl Planner<'_> {
         // Other rules stay as they are, also at 100%.
         let at = |share: u32| {
             let stage = target.share(&target.audiences.concat(), share.min(ALL - 1));
-            let mut flag = first_stage(&flag.name, Some(&self.setup.flag), stage)
+            let mut flag = first_stage(&flag.name, Some(&self.setup.flag), stage, &target.draws)
                 .map_err(|status| Declined::by(&status))?;
             let whole = flag
                 .rules

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_core::plan::{Base, Current, Source, Wanted, plan};
 use featureops_proto::internal::flag::{differing, serving};
 use featureops_proto::v1::Flag;
 use featureops_state::State;
@@ -35,7 +36,8 @@ pub fn different(
         if copied.contains_key(&key) || !seen.insert(key.clone()) {
             continue;
         }
-        let Some((source, target)) = state.flag(from, &key).zip(state.flag(to, &key)) else {
+        let target = Current::of(state, to, &key);
+        let (Some(source), Some(_)) = (state.flag(from, &key), &target.flag) else {
             continue;
         };
 
@@ -56,8 +58,18 @@ pub fn different(
     found
 }
 
-fn decides_alike(source: &Flag, target: &Flag) -> bool {
-    let [one, other] = [source, target].map(|flag| {
+/// Compares the target with a copy of the source, because each environment keeps its own hashes and seeds.
+fn decides_alike(source: &Flag, current: &Current) -> bool {
+    let wanted = Wanted {
+        flag: source,
+        paths: None,
+        source: Source::Copied,
+    };
+    let (Some(target), Ok(copy)) = (&current.flag, plan(Base::Current, wanted, current)) else {
+        return false;
+    };
+
+    let [one, other] = [&copy.stored, target].map(|flag| {
         let mut part = serving(flag);
         part.rules.iter_mut().for_each(|rule| rule.id.clear());
         part
