@@ -558,12 +558,17 @@ impl State {
             return;
         }
 
-        let now_ms = self.log_time_ms();
-        if let Some(stored) = self.flag_mut(flag)
-            && let Some(present) = &stored.definition
+        let mut changed = None;
+        self.read_draws(flag, |present, stored| {
+            let mut draws = stored.clone();
+            record(&mut draws, present, new, self.log_time_ms());
+            changed = (draws != *stored).then_some(draws);
+        });
+
+        // Changing a flag's record copies it, which most writes can do without here.
+        if let Some(draws) = changed
+            && let Some(stored) = self.flag_mut(flag)
         {
-            let mut draws = stored.draws.take().unwrap_or_default();
-            record(&mut draws, present, new, now_ms);
             stored.draws = (draws != Draws::default()).then_some(draws);
         }
     }

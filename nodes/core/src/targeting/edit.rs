@@ -4,16 +4,18 @@ use crate::refusal::Hinted as _;
 use featureops_evaluation::{as_float, lint};
 use featureops_proto::internal::flag::{fixed_variant, off_variant, on_variant};
 use featureops_proto::internal::targeting::new_rule_id;
+use featureops_proto::log::Draws;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule};
+use featureops_state::draws::with_present;
 use featureops_text::format::key_of;
 use tonic::Status;
 
+use super::drawing;
 use super::share::{ALL, Target, is_partial, names_users, parts, same_conditions, serves};
-use super::{drawing, recall};
 use crate::refusal;
 
 pub fn refuse<T>(message: String) -> Result<T, Status> {
@@ -28,10 +30,13 @@ pub fn apply(name: &str, held: Option<&Flag>, edit: &Edit) -> Result<Flag, Statu
     edited(name, held, edit, false)
 }
 
-/// As [`apply`], for a flag whose definitions are known from the newest on. A lifted exclusion brings its audience's rule back.
-pub fn apply_with_past(
+/// As [`apply`], for a flag with these stored draws. A share goes on from its audience's draw.
+///
+/// `past` has the flag's definitions from the newest on. Only a lifted exclusion reads them, to bring its audience's rule back.
+pub fn apply_drawn(
     held: &Flag,
     edit: &Edit,
+    draws: &Draws,
     past: impl Iterator<Item = Flag>,
 ) -> Result<Flag, Status> {
     match edit {
@@ -42,29 +47,35 @@ pub fn apply_with_past(
             Ok(flag)
         }
         Edit::TurnOn(share) if !held.archived && divides(share) => {
-            divide(held, share.clone(), &Vec::from_iter(past))
+            divide(held, share, &all_draws(draws, held))
         }
         _ => apply(&held.name, Some(held), edit),
     }
+}
+
+/// An edit takes only a present ramp's variants and their order from its draw, so any time will do.
+fn all_draws(stored: &Draws, held: &Flag) -> Draws {
+    with_present(stored, held, 0)
 }
 
 fn divides(share: &Share) -> bool {
     !share.split.is_empty() || share.basis_points.is_some_and(|part| part < ALL)
 }
 
-/// Gives an audience a share or a split, with the users that it had in `past`.
-fn divide(held: &Flag, mut share: Share, past: &[Flag]) -> Result<Flag, Status> {
-    let is_new_split = recall::starts_split(held, &share.conditions);
-    let given = share.attribute.clone();
-    share.attribute = drawing::attribute(held, past, &share.conditions, &given);
-
-    let recalled = if is_new_split { past } else { &[] };
-    let mut flag = turn_on(held.clone(), &share, recalled, false)?;
+/// Gives an audience a share or a split, with the users that it had. `all` has the flag's draws with its present splits.
+fn divide(held: &Flag, share: &Share, all: &Draws) -> Result<Flag, Status> {
+    let audience = &share.conditions;
+    let no_draws = Draws::default();
+    let recalled = if drawing::starts_split(held, audience) {
+        all
+    } else {
+        &no_draws
+    };
+    let mut flag = turn_on(held.clone(), share, recalled, false)?;
 
     // Different rules can serve the values that an audience lists, and each has its own last split.
-    let audiences = parts(&flag.rules, &share.conditions);
-    for part in &audiences {
-        drawing::restore(&mut flag, held, past, part, &given);
+    for part in parts(&flag.rules, audience) {
+        drawing::restore(&mut flag, held, all, &part, &share.attribute);
     }
 
     let variant = on_variant(held)
@@ -72,16 +83,14 @@ fn divide(held: &Flag, mut share: Share, past: &[Flag]) -> Result<Flag, Status> 
         .unwrap_or(&share.variant);
 
     // A flag that was turned off at 100% has kept no split to go on from.
-    let recalls_others = !held.disabled || drawing::all_get(held, &share.conditions, variant);
+    let recalls_others = !held.disabled || drawing::all_get(held, audience, variant);
     if let Some(basis_points) = share.basis_points
         && recalls_others
         && !share.only
     {
-        let wanted = (variant.as_str(), basis_points);
-        recall::restore_others(&mut flag, held, past, &share.conditions, wanted);
-        drawing::restore_ramp_partner(&mut flag, held, past, &share.conditions, variant);
+        drawing::restore_others(&mut flag, held, all, audience, variant, basis_points);
     }
-    recall::restore_place(&mut flag, held, recalled, &share.conditions);
+    drawing::restore_place(&mut flag, held, recalled, audience);
     Ok(flag)
 }
 
@@ -113,9 +122,21 @@ pub fn number_new_rules(before: &Flag, after: &mut Flag, highest_used: u32) {
     }
 }
 
-/// The flag with one rule for the audience, whatever rules come before it.
-pub fn first_stage(name: &str, held: Option<&Flag>, share: Share) -> Result<Flag, Status> {
-    edited(name, held, &Edit::TurnOn(share), true)
+/// The flag with one rule for the audience, whatever rules come before it. Its split is drawn as the audience's last one was.
+/// `draws` are the flag's stored draws.
+pub fn first_stage(
+    name: &str,
+    held: Option<&Flag>,
+    share: Share,
+    draws: &Draws,
+) -> Result<Flag, Status> {
+    let audience = share.conditions.clone();
+    let given = share.attribute.clone();
+    let mut flag = edited(name, held, &Edit::TurnOn(share), true)?;
+    if let Some(held) = held {
+        drawing::restore(&mut flag, held, &all_draws(draws, held), &audience, &given);
+    }
+    Ok(flag)
 }
 
 fn edited(name: &str, held: Option<&Flag>, edit: &Edit, is_one_rule: bool) -> Result<Flag, Status> {
@@ -142,7 +163,7 @@ fn edited(name: &str, held: Option<&Flag>, edit: &Edit, is_one_rule: bool) -> Re
     };
 
     match edit {
-        Edit::TurnOn(share) => return turn_on(flag, share, &[], is_one_rule),
+        Edit::TurnOn(share) => return turn_on(flag, share, &Draws::default(), is_one_rule),
         Edit::TurnOff(Audience { conditions }) => return turn_off(flag, conditions),
         Edit::Exception(Exception { unit, variant }) if variant.is_empty() => {
             drop(flag.forced.remove(unit))
@@ -335,16 +356,16 @@ fn turn_off(mut flag: Flag, conditions: &[Condition]) -> Result<Flag, Status> {
 /// What the users get who are not in the share: the default, or the one before it, or else the variant that means off.
 fn other_variant(
     flag: &Flag,
-    past: &[Flag],
+    draws: &Draws,
     variant: &str,
     share: &Share,
     was_off: bool,
 ) -> Option<String> {
     let mut candidates = Vec::new();
     if !was_off && !share.only && !share.conditions.is_empty() {
-        candidates.extend(recall::earlier_partner(
+        candidates.extend(drawing::earlier_partner(
             flag,
-            past,
+            draws,
             &share.conditions,
             variant,
         ));
@@ -354,7 +375,7 @@ fn other_variant(
         let is_released =
             flag.default_variant() == variant && off_variant(flag).is_none_or(|off| off != variant);
         if is_released && share.conditions.is_empty() {
-            candidates.extend(recall::earlier_default(flag, past, variant));
+            candidates.extend(drawing::earlier_default(flag, draws));
         }
     }
     candidates.extend(off_variant(flag).map(String::as_str));
@@ -426,7 +447,7 @@ fn check_no_bucket_rule(flag: &Flag, variant: &str, audience: &[Condition]) -> R
 fn turn_on(
     mut flag: Flag,
     share: &Share,
-    past: &[Flag],
+    draws: &Draws,
     is_one_rule: bool,
 ) -> Result<Flag, Status> {
     let key = key_of(&flag.name).to_owned();
@@ -495,7 +516,7 @@ fn turn_on(
         check_no_bucket_rule(&flag, &variant, &share.conditions)?;
     }
 
-    let other = other_variant(&flag, past, &variant, share, was_off);
+    let other = other_variant(&flag, draws, &variant, share, was_off);
     let Some(other) = other.or((basis_points == ALL && !share.only).then(|| variant.clone()))
     else {
         return refuse(format!(

@@ -2,12 +2,11 @@
 //!
 //! Commands, the console, `ask`, rollouts and schedules all use [`edit`]. Nothing here reads a clock or writes anything.
 
-pub mod drawing;
+mod drawing;
 pub mod edit;
 mod end;
 pub mod exclusion;
 pub mod intent;
 mod partial_end;
-pub mod recall;
 pub mod share;
 pub mod timeline;

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use featureops_evaluation::lint::{self, contradiction, covers};
 use featureops_proto::internal::targeting::{KEPT_RULE_PREFIX, new_rule_id, serve_rest};
 use featureops_proto::v1::condition::Operator;
@@ -59,6 +60,14 @@ pub fn serves(rule: &Rule, variant: &str) -> bool {
 
 pub fn is_partial(rule: &Rule) -> bool {
     matches!(rule.serve, Some(Serve::Split(_) | Serve::Ramp(_)))
+}
+
+/// Whether the split has another product's hash of this attribute.
+pub(super) fn hashes(split: &Split, attribute: &str) -> bool {
+    split.hashing.as_ref().is_some_and(|hashing| {
+        let first = hashing.attributes.first();
+        first.map_or(TARGETING_KEY_ATTRIBUTE, String::as_str) == attribute
+    })
 }
 
 /// Whether the conditions list single users.
@@ -323,7 +332,8 @@ impl Target {
 
         match before {
             Some(Serve::Split(before)) => {
-                if split.attribute.is_empty() {
+                // Naming the attribute that another product hashes keeps that product's buckets.
+                if split.attribute.is_empty() || hashes(before, &split.attribute) {
                     split.attribute.clone_from(&before.attribute);
                     split.hashing.clone_from(&before.hashing);
                 }

@@ -1,9 +1,8 @@
 //! Fills in a rollout's defaults, and works out the flag at its first stage.
 
 use featureops_automation::guard::{defaults, queries, readers};
-use featureops_core::definition::{self, keep_buckets};
+use featureops_core::plan::{self, Base, Current, Wanted};
 use featureops_core::refusal::Hinted as _;
-use featureops_core::targeting::drawing;
 use featureops_core::targeting::edit::{self, refuse};
 use featureops_core::targeting::share::{ALL, same_conditions, serves};
 use featureops_core::{Core, refusal};
@@ -19,7 +18,8 @@ use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::rollout::Stage;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
-    Condition, Flag, Guard, GuardRule, OnHarm, Rollout, Rule, Schedule, WeightedVariant, schedule,
+    Condition, Flag, Guard, GuardRule, OnHarm, Rollout, Rule, Schedule, Split, WeightedVariant,
+    schedule,
 };
 use featureops_proto::{Collection, Name};
 use featureops_state::guards::shares;
@@ -258,26 +258,42 @@ fn per_event_warnings(rollout: &Rollout) -> impl Iterator<Item = String> {
 /// The flag with the rollout's variant at a share, drawn as the audience's last split was.
 fn at_stage(
     name: &str,
-    held: Option<&Flag>,
-    past: &[Flag],
+    current: &Current,
     given: &Rollout,
     basis_points: u32,
 ) -> Result<Flag, Status> {
-    let audience = &given.conditions;
-    let attribute = held.map(|flag| drawing::attribute(flag, past, audience, &given.attribute));
     let share = Share {
-        conditions: audience.clone(),
+        conditions: given.conditions.clone(),
         variant: given.variant.clone(),
-        attribute: attribute.unwrap_or_default(),
+        attribute: given.attribute.clone(),
         basis_points: Some(basis_points),
         ..Share::default()
     };
+    edit::first_stage(name, current.flag.as_ref(), share, &current.draws)
+}
 
-    let mut flag = edit::first_stage(name, held, share)?;
-    if let Some(held) = held {
-        drawing::restore(&mut flag, held, past, audience, &given.attribute);
+/// The rule that a rollout grows, in the flag at its first stage.
+struct StageRule<'a> {
+    id: &'a str,
+    conditions: &'a [Condition],
+    split: &'a mut Split,
+}
+
+fn stage_rule<'a>(flag: &'a mut Flag, audience: &[Condition]) -> Result<StageRule<'a>, Status> {
+    let mut rules = flag.rules.iter_mut();
+    match rules.find(|rule| same_conditions(&rule.conditions, audience)) {
+        Some(Rule {
+            id,
+            conditions,
+            serve: Some(Serve::Split(split)),
+            ..
+        }) => Ok(StageRule {
+            id,
+            conditions,
+            split,
+        }),
+        _ => Err(Status::internal("the first stage has no split")),
     }
-    Ok(flag)
 }
 
 fn complete(
@@ -287,15 +303,12 @@ fn complete(
     given: &Rollout,
 ) -> Result<Command, Status> {
     let name = Name::format(environment, Collection::Flags, key);
-    let held = state.flag(environment, key);
-    let history = state.flag_history(environment, key);
-    let versions = history.iter().flat_map(|history| history.newest_first());
-    let past: Vec<Flag> = versions.filter_map(|version| version.definition).collect();
-    let at = |basis_points: u32| at_stage(&name, held.as_ref(), &past, given, basis_points);
+    let current = Current::of(state, environment, key);
+    let at = |basis_points: u32| at_stage(&name, &current, given, basis_points);
 
     // This explains a flag or a variant that cannot have a share.
     at(1)?;
-    let before = held.clone().unwrap_or_default();
+    let before = current.flag.clone().unwrap_or_default();
     let variant = Some(&given.variant)
         .filter(|variant| !variant.is_empty())
         .or(on_variant(&before))
@@ -323,24 +336,14 @@ fn complete(
         return refuse(why_no_stage(key, &variant, present, &before, given));
     };
 
-    let mut flag = definition::flag(at(first)?);
+    let mut flag = at(first)?;
     edit::number_new_rules(
         &before,
         &mut flag,
         state.highest_rule_number(environment, key),
     );
 
-    let rule = flag
-        .rules
-        .iter_mut()
-        .find(|rule| same_conditions(&rule.conditions, &given.conditions));
-
-    let Some((id, conditions, Some(Serve::Split(split)))) =
-        rule.map(|rule| (rule.id.clone(), rule.conditions.clone(), &mut rule.serve))
-    else {
-        return Err(Status::internal("the first stage has no split"));
-    };
-
+    let split = stage_rule(&mut flag, &given.conditions)?.split;
     split
         .variants
         .retain(|weighted_variant| weighted_variant.weight_basis_points > 0);
@@ -354,34 +357,44 @@ fn complete(
         rest.variant.clone_from(&control);
     }
 
+    flag.safe_variant.get_or_insert_with(|| control.clone());
+    let wanted = Wanted {
+        flag: &flag,
+        paths: None,
+        source: plan::Source::Written,
+    };
+    let planned = plan::plan(Base::Current, wanted, &current)?;
+    let mut flag = planned.checked(&current)?.write;
+
+    let rule = stage_rule(&mut flag, &given.conditions)?;
     if present > 0 {
-        check_same_attribute(key, &before, &conditions, &split.attribute, &variant)?;
+        check_same_attribute(
+            key,
+            &before,
+            rule.conditions,
+            &rule.split.attribute,
+            &variant,
+        )?;
     }
 
     let rollout = Rollout {
         name: given.name.clone(),
         release: given.release.clone(),
-        attribute: split.attribute.clone(),
+        attribute: rule.split.attribute.clone(),
         by_time: given.by_time,
         no_default_guardrails: given.no_default_guardrails,
         on_harm: on_harm(state, environment, given),
         deadline_seconds: given.deadline_seconds,
-        rule: id,
+        rule: rule.id.to_owned(),
         start_basis_points: present,
         variant,
-        conditions,
+        conditions: rule.conditions.to_vec(),
         stages,
         guardrails,
         control,
         ..Rollout::default()
     };
 
-    flag.safe_variant
-        .get_or_insert_with(|| rollout.control.clone());
-    let mut flag = keep_buckets(flag, &before);
-    drawing::keep_users(&mut flag, &before, &past, &given.conditions);
-    featureops_evaluation::check(&flag, &state.environment(environment))
-        .map_err(refusal::uncompiled("flag"))?;
     Ok(Command::StartRollout(log::StartRollout {
         rollout: Some(rollout),
         flag: Some(flag),
