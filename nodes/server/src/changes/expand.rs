@@ -333,7 +333,6 @@ fn add_end_of_write(
         ));
     };
 
-    let before = definition::flag(before);
     let written = merges::edit_of(set, &before);
     let after = after_schedule(&before, &written, &current)?;
     let paths = differing(&before, &after);

@@ -42,8 +42,7 @@ pub fn after_schedule(
 ) -> Result<Flag, Status> {
     let mut supposed = current.clone();
     supposed.advance(flag);
-    let planned = plan::scheduled(change, &supposed)?.prevailing()?;
-    Ok(definition::flag(planned.stored))
+    Ok(plan::scheduled(change, &supposed)?.prevailing()?.stored)
 }
 
 /// The write as a change of only the fields that it alters. One that alters nothing keeps its own mask.

@@ -284,6 +284,35 @@ fn check_promotions(
         for copy in promoted_flags(&entry) {
             check_copy(state, stored, copy)?;
         }
+        if let Some(Command::ImportFlags(import)) = &entry.command
+            && import.prune
+        {
+            check_pruned(stored, refreshed, &import.flags)?;
+        }
+    }
+    Ok(())
+}
+
+/// Refuses to archive a flag that has been created or changed since `stored` was prepared. `copies` are the flags that stay.
+fn check_pruned(
+    stored: &ChangeRecord,
+    refreshed: &ChangeRecord,
+    copies: &[Flag],
+) -> Result<(), Status> {
+    // A rejected request has kept nothing to compare with.
+    if stored.steps.is_empty() {
+        return Ok(());
+    }
+    let copied = copies.iter().map(|flag| key_of(&flag.name));
+    let written = refreshed.steps.iter().map(|step| step.flag.as_str());
+    let staying = BTreeSet::from_iter(copied.chain(written));
+
+    for (name, pin) in &refreshed.pins {
+        let is_pruned = name.split('/').nth(2) == Some("flags") && !staying.contains(key_of(name));
+        if is_pruned && stored.pins.get(name) != Some(pin) {
+            let cause = "this copy would archive the flag, which its review did not show as it is now; request the copy again";
+            return Err(refused(name, cause));
+        }
     }
     Ok(())
 }

@@ -206,7 +206,7 @@ pub fn sample(cells: &[Cell], seed: u64, size: usize) -> Vec<Cell> {
 fn refusal_at_home(cell: &Cell, record: &Record) -> Option<(&'static str, Finding)> {
     // These write a flag's whole targeting, so the colleague's edit is a true conflict.
     let is_whole = matches!(cell.step.door, Door::Apply | Door::OpenEditor)
-        || cell.step.operation.name == "import";
+        || ["import", "promote"].contains(&cell.step.operation.name);
     let may_conflict = record.has_colleague_edited && is_whole;
     let is_expected = cell.is_at_home() && cell.actor == Actor::Author && !may_conflict;
     let finding = Finding {

@@ -13,6 +13,7 @@ mod operations;
 mod options;
 mod planted;
 mod report;
+mod same_flag;
 mod sentences;
 mod sequences;
 mod situations;

@@ -10,6 +10,7 @@ mod experiment_run;
 mod files;
 mod merges;
 mod planned;
+mod requests;
 mod teams;
 mod told;
 

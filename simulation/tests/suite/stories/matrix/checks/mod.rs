@@ -2,7 +2,7 @@
 
 mod answers;
 mod consequences;
-mod edits;
+pub mod edits;
 mod exceptions;
 mod rules;
 mod standing;
