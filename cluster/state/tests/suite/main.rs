@@ -27,6 +27,7 @@ mod closing;
 mod connectors;
 mod conversion;
 mod covariates;
+mod draws;
 mod driver;
 mod environments;
 mod erasure;

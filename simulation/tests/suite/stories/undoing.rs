@@ -6,6 +6,7 @@ use prost_types::Struct;
 
 use super::assert_says;
 
+mod draws;
 mod off_variant;
 mod returning;
 mod shares;

@@ -1,0 +1,280 @@
+//! Every way of writing a split goes on from its audience's draw: a promotion, the console's editor, and a rule's text.
+
+use featureops_simulation::story::{Person, Story};
+use serde_json::json;
+
+use super::{SPAIN, Served, count_on, crowd, with_flag};
+use crate::stories::assert_says;
+use crate::stories::matrix::doors::Browser;
+
+const PROMOTE: &str = "environment promote --from staging --to production --flag f";
+
+/// Imports a LaunchDarkly flag `f` that is on for the last 30% of its buckets.
+fn import(story: &Story, person: &Person<'_>, salt: &str) {
+    let shares = json!([{"variation": 1, "weight": 70_000}, {"variation": 0, "weight": 30_000}]);
+    let flag = json!({
+        "key": "f", "on": true, "salt": salt, "variations": [true, false], "offVariation": 1,
+        "fallthrough": {"rollout": {"variations": shares}},
+    });
+    let export = json!({"flags": {"f": flag}, "segments": {}});
+    let file = story.file(&format!("{salt}.json"), export.to_string());
+    person.run(&format!("flag import {file}"));
+}
+
+fn set_rules(person: &Person<'_>, rules: &[&str]) {
+    let options = Vec::from_iter(rules.iter().map(|rule| format!("--rule '{rule}'")));
+    person.run(&format!("flag set f --update {}", options.join(" ")));
+}
+
+/// Asserts that more users have the flag, and that nobody has lost it.
+#[track_caller]
+fn assert_grew(before: &[Served], after: &[Served]) {
+    let had = count_on(before, |_| true);
+    assert!(had > 0 && count_on(after, |_| true) > had);
+    for (user, (old, new)) in before.iter().zip(after).enumerate() {
+        assert!(old.variant != "on" || new.variant == "on", "user-{user}");
+    }
+}
+
+/// Whether the two users of each account get one variant.
+fn is_by_account(crowd: &[Served]) -> bool {
+    let mut accounts = crowd.chunks(2);
+    accounts.all(|users| users[0].variant == users[1].variant)
+}
+
+#[test]
+fn a_promotion_keeps_the_targets_salt() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("environment set staging");
+        let staging = operator.working_in("staging");
+        import(story, &operator, "pepper");
+        import(story, &staging, "cumin");
+        let before = crowd(&operator);
+
+        staging.run("flag on f --share 60%");
+        operator.run(PROMOTE);
+        let promoted = crowd(&operator);
+        assert_grew(&before, &promoted);
+        assert_says(&operator.run(PROMOTE), "no differences");
+
+        // The salt also outlasts a release that was promoted.
+        staging.run("flag on f");
+        operator.run(PROMOTE);
+        staging.run("flag on f --share 60%");
+        operator.run(PROMOTE);
+        assert_eq!(crowd(&operator), promoted);
+    });
+}
+
+#[test]
+fn a_promotion_keeps_the_targets_own_hash_and_order() {
+    with_flag(|_, operator| {
+        operator.run("environment set staging");
+        let staging = operator.working_in("staging");
+        staging.run("flag create f --here");
+        set_rules(operator, &["all: always -> sticky off=70%,on=30%"]);
+        let before = crowd(operator);
+
+        let imported = r#"all: always -> split on=60%,off=40% hashed unleash "f""#;
+        set_rules(&staging, &[imported]);
+        operator.run(PROMOTE);
+        assert_grew(&before, &crowd(operator));
+    });
+}
+
+#[test]
+fn a_promotion_copies_another_attribute_and_its_absence() {
+    with_flag(|_, operator| {
+        operator.run("environment set staging");
+        let staging = operator.working_in("staging");
+        staging.run("flag create f --here");
+        let imported = r#"always -> split on=50%,off=50% hashed unleash "f" by account"#;
+        set_rules(operator, &[imported]);
+        assert!(is_by_account(&crowd(operator)));
+
+        for (by, expected) in [("", false), ("--by account", true)] {
+            staging.run(&format!("flag on f --share 50% {by}"));
+            operator.run(PROMOTE);
+            assert_eq!(is_by_account(&crowd(operator)), expected, "{by}");
+        }
+    });
+}
+
+#[test]
+fn a_promoted_range_of_buckets_keeps_the_targets_seed() {
+    let range = |to: u32, seed: &str| {
+        format!(r#"country = "ES" and bucket from 0% to {to}% hashed unleash "{seed}" -> on"#)
+    };
+    with_flag(|_, operator| {
+        operator.run("environment set staging");
+        let staging = operator.working_in("staging");
+        staging.run("flag create f --here");
+        set_rules(operator, &[&range(30, "pepper")]);
+        let before = crowd(operator);
+
+        set_rules(&staging, &[&range(60, "cumin")]);
+        operator.run(PROMOTE);
+        assert_grew(&before, &crowd(operator));
+    });
+}
+
+#[test]
+fn the_editor_gives_an_audiences_share_back_to_its_accounts() {
+    with_flag(|story, operator| {
+        let ada = operator.invite("ada", "--role admin");
+        ada.run(&format!("flag on f --for {SPAIN} --share 35% --by account"));
+        let before = crowd(&ada);
+
+        let mut browser = Browser::sign_in(story, &ada);
+        let mut save = |typed: &[(&str, &str)]| {
+            let editor = browser.open("flags/f");
+            let review = browser.submit(&editor, "review", typed).into_body();
+            let saved = browser.submit(&review, "save", &[]);
+            assert!(saved.status().is_redirection(), "{}", saved.body());
+        };
+        save(&[("rule.0.serve", "variant:on")]);
+        assert_eq!(count_on(&crowd(&ada), |_| true), 60);
+
+        // The default variant has the last of the empty boxes.
+        save(&[
+            ("rule.0.serve", "split"),
+            ("rule.0.share=", "35"),
+            ("rule.0.share=", "65"),
+        ]);
+        assert_eq!(crowd(&ada), before);
+    });
+}
+
+#[test]
+fn a_plain_split_after_a_release_has_the_vendors_users() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        import(story, &operator, "pepper");
+        let before = crowd(&operator);
+
+        for shares in ["on=30%,off=70%", "off=70%,on=30%"] {
+            operator.run("flag on f");
+            set_rules(&operator, &[&format!("always -> split {shares}")]);
+            assert_eq!(crowd(&operator), before, "{shares}");
+        }
+
+        operator.run("flag on f");
+        let native = "always -> split off=70%,on=30% hashed featureops";
+        set_rules(&operator, &[native]);
+        assert_ne!(crowd(&operator), before);
+    });
+}
+
+#[test]
+fn a_written_split_is_by_its_audiences_attribute_unless_it_names_another() {
+    let returning = "all: always -> sticky on=40%,off=60%";
+    for detour in [
+        "always -> on",
+        "always -> off",
+        "all: always -> sticky on=0%,off=100% by account",
+    ] {
+        with_flag(|_, operator| {
+            operator.run("flag on f --share 40% --by account");
+            let before = crowd(operator);
+            set_rules(operator, &[detour]);
+            set_rules(operator, &[r#"plan = "team" -> on"#]);
+
+            set_rules(operator, &[returning]);
+            assert_eq!(crowd(operator), before, "{detour}");
+
+            operator.run("flag on f");
+            set_rules(operator, &[&format!("{returning} by targetingKey")]);
+            assert!(!is_by_account(&crowd(operator)), "{detour}");
+        });
+    }
+}
+
+#[test]
+fn a_split_that_could_go_on_from_two_draws_needs_the_name_of_one() {
+    with_flag(|_, operator| {
+        set_rules(
+            operator,
+            &[
+                r#"spain: country = "ES" -> sticky on=40%,off=60% by account"#,
+                r#"italy: country = "IT" -> sticky on=40%,off=60%"#,
+            ],
+        );
+        let spaniards = || {
+            let all = crowd(operator).into_iter();
+            Vec::from_iter(all.filter(|user| user.country == "ES"))
+        };
+        let before = spaniards();
+        operator.run("flag on f");
+
+        let both = r#"country in ["ES", "IT"]"#;
+        for line in [
+            format!("flag set f --update --rule '{both} -> split on=40%,off=60%'"),
+            format!("flag on f --for '{both}' --share 40%"),
+        ] {
+            let refused = operator.attempt(&line).stderr;
+            assert_says(&refused, "could go on from the rules italy or spain");
+        }
+        assert_eq!(count_on(&crowd(operator), |_| true), 120);
+
+        set_rules(
+            operator,
+            &[&format!("spain: {both} -> sticky on=40%,off=60%")],
+        );
+        assert_eq!(spaniards(), before);
+    });
+}
+
+#[test]
+fn a_new_audience_takes_the_draw_of_the_rule_that_served_it() {
+    with_flag(|_, operator| {
+        set_rules(
+            operator,
+            &[
+                r#"south: country in ["ES", "IT"] -> sticky on=40%,off=60% by account"#,
+                "rest: always -> sticky on=10%,off=90%",
+            ],
+        );
+        let before = crowd(operator);
+        operator.run("flag on f");
+        for country in ["ES", "IT"] {
+            operator.run(&format!(
+                r#"flag on f --for 'country = "{country}"' --share 40%"#
+            ));
+        }
+        assert_eq!(crowd(operator), before);
+    });
+}
+
+#[test]
+fn a_share_does_not_bring_back_a_variant_from_before_the_last_release() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create f --variant old --variant newer --variant on");
+        for step in ["on --share 30%", "newer", "on", "on --share 30%"] {
+            operator.run(&format!("flag on f --variant {step}"));
+        }
+        assert!(crowd(&operator).iter().all(|user| user.variant != "old"));
+    });
+}
+
+#[test]
+fn a_share_of_three_variants_returns_through_the_shares_that_it_passed() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create f --variant old --variant newer --variant on");
+        set_rules(
+            &operator,
+            &["rest: always -> sticky old=20%,on=30%,newer=50%"],
+        );
+        let at = |percent: u32| {
+            operator.run(&format!("flag on f --variant on --share {percent}%"));
+            crowd(&operator)
+        };
+
+        let passed = [40, 60, 80, 95].map(|percent| (percent, at(percent)));
+        for (percent, before) in passed.iter().rev().skip(1) {
+            assert_eq!(at(*percent), *before, "{percent}%");
+        }
+    });
+}
