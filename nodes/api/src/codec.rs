@@ -13,8 +13,16 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 const UNCHECKED_BYTES_MAX: usize = 64 << 10;
 
 pub fn decode<M: Name + Default>(bytes: &[u8]) -> Result<M, Status> {
+    decode_within(bytes, crate::wire::usual_budget(bytes))
+}
+
+/// Decodes a message. A request may take `budget` bytes of memory.
+///
+/// # Errors
+/// It is malformed, or would take more.
+pub fn decode_within<M: Name + Default>(bytes: &[u8], budget: usize) -> Result<M, Status> {
     if bytes.len() > UNCHECKED_BYTES_MAX {
-        crate::wire::check_size(&M::full_name(), bytes)?;
+        crate::wire::check_budget(&M::full_name(), bytes, budget)?;
     }
     M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
 }

@@ -7,6 +7,9 @@ pub mod wire;
 use featureops_proto::internal::Rpc;
 use tonic::{Request, Response, Status};
 
+pub use self::codec::decode_within;
+pub use self::unary::serve_encoded;
+
 /// Calls the method that takes this request.
 ///
 /// # Errors

@@ -6,7 +6,9 @@ use std::pin::Pin;
 
 use prost::bytes::{Buf as _, BufMut as _, Bytes};
 use prost::{Message, Name};
+use tonic::body::Body;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codegen::http;
 use tonic::server::UnaryService;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -87,6 +89,19 @@ impl UnaryService<Bytes> for Method {
     fn call(&mut self, request: Request<Bytes>) -> Self::Future {
         self.0(request)
     }
+}
+
+/// Serves one call with a handler that decodes the request and encodes the response itself, as a large message needs.
+pub fn serve_encoded(
+    request: http::Request<Body>,
+    max_bytes: usize,
+    handler: impl FnMut(Request<Bytes>) -> Reply<Vec<u8>> + Send + 'static,
+) -> Pin<Box<dyn Future<Output = http::Response<Body>> + Send>> {
+    let method = Method(Box::new(handler));
+    Box::pin(async move {
+        let mut server = tonic::server::Grpc::new(BytesCodec).max_decoding_message_size(max_bytes);
+        server.unary(method, request).await
+    })
 }
 
 /// Calls a method of the native API, such as `FlagService/GetFlag`.

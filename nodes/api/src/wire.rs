@@ -17,6 +17,8 @@ pub const DECODED_BYTES_MAX: usize = 32 << 20;
 const FIELD_BYTES: usize = 32;
 const ENTRY_BYTES: usize = 96;
 const MAP_BYTES: usize = 640;
+/// A map entry's size includes a JSON value, which has this many fields.
+const ENTRY_FIELDS: usize = 6;
 /// prost rejects deeper messages.
 const DEPTH_MAX: usize = 100;
 
@@ -135,6 +137,13 @@ impl Layout {
         }
     }
 
+    /// The size of a map's entry with this layout, without the lists and maps in its value.
+    fn entry_bytes(&self) -> usize {
+        let value = self.fields.get(&2).and_then(Field::layout);
+        let value_fields = value.map_or(0, |layout| layout.fields.len());
+        ENTRY_BYTES + FIELD_BYTES * value_fields.saturating_sub(ENTRY_FIELDS)
+    }
+
     /// Subtracts the estimated size of the message's lists and maps from `budget`.
     fn charge(
         &self,
@@ -154,7 +163,7 @@ impl Layout {
             let cost = match field.layout() {
                 _ if !field.repeated => 0,
                 Some(entry) if entry.is_map_entry => {
-                    ENTRY_BYTES + if is_first { MAP_BYTES } else { 0 }
+                    entry.entry_bytes() + if is_first { MAP_BYTES } else { 0 }
                 }
                 Some(element) => FIELD_BYTES * element.fields.len(),
                 None if field.numeric => size_of::<u64>() * value.len(),
@@ -206,12 +215,25 @@ impl Layout {
     }
 }
 
+/// The memory that an ordinary request may take once it is decoded.
+pub(crate) fn usual_budget(bytes: &[u8]) -> usize {
+    DECODED_BYTES_MAX.max(bytes.len().saturating_mul(8))
+}
+
 /// Rejects a request that would take too much memory once decoded. Responses always pass.
 pub fn check_size(message_name: &str, bytes: &[u8]) -> Result<(), Status> {
+    check_budget(message_name, bytes, usual_budget(bytes))
+}
+
+/// Rejects a request that would take more than `budget` bytes once decoded.
+pub(crate) fn check_budget(
+    message_name: &str,
+    bytes: &[u8],
+    mut budget: usize,
+) -> Result<(), Status> {
     let Some(layout) = SCHEMA.request(message_name) else {
         return Ok(());
     };
-    let mut budget = DECODED_BYTES_MAX.max(bytes.len().saturating_mul(8));
     let limit_mib = budget >> 20;
     layout.charge(bytes, &mut budget, 0).map_err(|rejection| match rejection {
         // The status that tonic gives any message that cannot be decoded.

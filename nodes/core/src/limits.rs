@@ -36,6 +36,14 @@ pub struct Limits {
     pub fact_requests_per_second: u32,
 }
 
+impl Limits {
+    /// Bytes of a request that plans flags files. It has all definitions of an environment, so it gets one connection's whole share.
+    #[must_use]
+    pub const fn plan_bytes(&self) -> usize {
+        self.request_bytes_in_flight / 2
+    }
+}
+
 impl Default for Limits {
     fn default() -> Self {
         Self {

@@ -78,7 +78,11 @@ pub const BULK: &[&str] = &[
     "/featureops.v1.TrackingService/ReportActivity",
     "/v1/batch",
     EVENT_STREAM,
+    PLAN_FILE,
 ];
+
+/// The method whose request has all definitions of an environment.
+pub const PLAN_FILE: &str = "/featureops.v1.ChangeService/PlanFile";
 
 /// A long stream that is useless unless it completes.
 pub const STREAM_BACKUP: &str = "/featureops.v1.BackupService/StreamBackup";

@@ -61,6 +61,7 @@ use featureops_api::rpc::variation_service_server::VariationServiceServer;
 use featureops_api::rpc::webhook_service_server::WebhookServiceServer;
 use featureops_core::access::rules;
 use featureops_core::limits::SMALL_BYTES_MAX;
+use featureops_core::paths::PLAN_FILE;
 use featureops_serving::host::Host;
 use featureops_serving::transport::middleware::Front;
 use featureops_serving::transport::routes::{flagd_ports, main_port};
@@ -290,7 +291,10 @@ fn main_middleware(host: &Arc<Host>, health: &HealthReporter) -> Result<Front, S
         Arc::clone(host),
         crate::consequences::add_to_response,
     );
-    let services = Routes::from(services.into_axum_router().layer(consequences));
+    let router = services
+        .into_axum_router()
+        .route(PLAN_FILE, crate::files::route(host));
+    let services = Routes::from(router.layer(consequences));
 
     let plain = Router::new()
         .route("/livez", get(|| async { "ok\n" }))

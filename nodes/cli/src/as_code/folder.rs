@@ -204,7 +204,7 @@ impl Comparison {
             for_export: true,
             ..planning::request_for(session, source, &merged, Some(live))?
         };
-        let plan = planning::plan(session, request, &merged).await?;
+        let plan = planning::plan(session, request).await?;
         let places = |paths: &[String]| -> BTreeSet<Place> {
             paths.iter().filter_map(|path| place_of(path)).collect()
         };

@@ -76,7 +76,7 @@ async fn make_plan(
         tripped: args.tripped,
         ..planning::request_for(session, source, &file, live.as_ref())?
     };
-    let mut plan = planning::plan(session, request, &file).await?;
+    let mut plan = planning::plan(session, request).await?;
 
     if plan.is_of_other_files {
         let message = format!(

@@ -86,7 +86,7 @@ pub(crate) fn choose(
     Ok(())
 }
 
-const fn split_of(rule: &Rule) -> Option<&Split> {
+pub(super) const fn split_of(rule: &Rule) -> Option<&Split> {
     match &rule.serve {
         Some(Serve::Split(split)) => Some(split),
         _ => None,
@@ -98,7 +98,7 @@ fn is_hashed(rule: &Rule) -> bool {
 }
 
 /// Whether the split names neither an attribute nor a hash.
-const fn names_nothing(split: &Split) -> bool {
+pub(super) const fn names_nothing(split: &Split) -> bool {
     split.attribute.is_empty() && split.hashing.is_none()
 }
 

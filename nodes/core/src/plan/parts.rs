@@ -8,11 +8,14 @@ use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{
     FIELDS, clear_maps, copy, definition, differing, off_variant,
 };
-use featureops_proto::v1::{Environment, Flag, Rule};
-use featureops_text::conflict::Sides;
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{Environment, Flag, Rule, Split};
+use featureops_state::draws::rewritten;
+use featureops_text::conflict::{Sides, is_same_audience};
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::draws::{names_nothing, split_of};
 use super::merge::{self, Merged};
 use crate::targeting::exclusion::excludes;
 use crate::targeting::share::is_partial;
@@ -93,9 +96,14 @@ pub fn compare(
     // The kept flag can be of another time than a part's digest, as when that part had to wait for a rollout.
     let is_base = |flag: &&Flag| LIST_PARTS.contains(&part) && of(&digests(flag)) == said;
     let merged = base.flag.filter(is_base).and_then(|base| {
-        let sides = Sides {
+        let (base, edited) = with_live_draws(Sides {
             base,
             edited,
+            current,
+        });
+        let sides = Sides {
+            base: &base,
+            edited: &edited,
             current,
         };
         merged_part(sides, part)
@@ -104,6 +112,68 @@ pub fn compare(
         changed: Changed::Both,
         merged,
     }
+}
+
+/// The split that the live flag makes of a file's `rule`, if that names no attribute and no hash, and the live one does.
+fn as_drawn(rule: &Rule, live: &Flag) -> Option<Split> {
+    let said = split_of(rule).filter(|split| names_nothing(split))?;
+    let mut same = live
+        .rules
+        .iter()
+        .filter(|other| is_same_audience(other, rule));
+    let stored = same
+        .find_map(split_of)
+        .filter(|split| !names_nothing(split))?;
+
+    // Another product's hash also brings that product's order of the variants.
+    let has_same_shares = stored.variants.len() == said.variants.len()
+        && said
+            .variants
+            .iter()
+            .all(|share| stored.variants.contains(share));
+    if stored.hashing.is_some() && has_same_shares {
+        return Some(stored.clone());
+    }
+    Some(Split {
+        attribute: stored.attribute.clone(),
+        ..said.clone()
+    })
+}
+
+/// The base and the edit, in which the splits that a file has left open have their live attribute or hash.
+/// A merge would otherwise take what such a split has inherited for a colleague's edit of it.
+fn with_live_draws(sides: Sides<&Flag>) -> (Flag, Flag) {
+    let mut base = sides.base.clone();
+    let mut edited = sides.edited.clone();
+    for said in &mut base.rules {
+        let Some(drawn) = as_drawn(said, sides.current) else {
+            continue;
+        };
+        let rewrites_it = |rule: &Rule| {
+            (rule.id == said.id || is_same_audience(rule, said))
+                && rewritten(sides.base, &sides.edited.rules, rule, lint::covers)
+                    .is_some_and(|old| old.id == said.id)
+        };
+        let rewrite = edited.rules.iter_mut().find(|rule| rewrites_it(rule));
+
+        match rewrite.and_then(|rule| rule.serve.as_mut()) {
+            Some(serve) if said.serve.as_ref() == Some(&*serve) => {
+                *serve = Serve::Split(drawn.clone())
+            }
+            Some(Serve::Split(split)) if names_nothing(split) => {
+                split.attribute.clone_from(&drawn.attribute);
+            }
+            // The live attribute may be a colleague's choice, so the file's choice of another one conflicts with it.
+            Some(Serve::Split(split))
+                if split.attribute != drawn.attribute || split.hashing != drawn.hashing =>
+            {
+                continue;
+            }
+            _ => {}
+        }
+        said.serve = Some(Serve::Split(drawn));
+    }
+    (base, edited)
 }
 
 /// Fields that make sense only together are one part.

@@ -22,8 +22,6 @@ pub struct Definitions {
     pub guardrails: BTreeMap<String, Guard>,
     /// The users of the segments whose lists a file names.
     pub lists: BTreeMap<String, Vec<String>>,
-    /// The lists that a file names, and that were sent without their users.
-    pub list_digests: BTreeMap<String, u64>,
 }
 
 /// How a file's record and a plan name an entry, as in `flags.checkout`.
@@ -44,18 +42,6 @@ fn section<T>(
         all.insert(key, entry);
     }
     Ok(all)
-}
-
-/// Refuses a list whose segment the file lacks, which no operation would write.
-fn check_lists<'k>(
-    field: &str,
-    mut keys: impl Iterator<Item = &'k String>,
-    segments: &BTreeMap<String, Segment>,
-) -> Result<(), Status> {
-    match keys.find(|key| !segments.contains_key(*key)) {
-        Some(key) => Err(refusal::invalid(field, key, "is not among the segments")),
-        None => Ok(()),
-    }
 }
 
 impl Definitions {
@@ -80,10 +66,9 @@ impl Definitions {
         })?;
 
         let lists = std::mem::take(&mut request.lists);
-        let mut list_digests = std::mem::take(&mut request.list_digests);
-        check_lists("lists", lists.keys(), &segments)?;
-        check_lists("list_digests", list_digests.keys(), &segments)?;
-        list_digests.retain(|key, _| !lists.contains_key(key));
+        if let Some(key) = lists.keys().find(|key| !segments.contains_key(*key)) {
+            return Err(refusal::invalid("lists", key, "is not among the segments"));
+        }
 
         Ok(Self {
             environment: request.settings.take().map(|settings| Environment {
@@ -98,7 +83,6 @@ impl Definitions {
                 .into_iter()
                 .map(|(key, users)| (key, users.keys))
                 .collect(),
-            list_digests,
         })
     }
 

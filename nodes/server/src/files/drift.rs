@@ -1,6 +1,7 @@
 //! Decides what a file writes: what it has changed since it was last applied, and nothing else.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 
 use featureops_core::definition;
 use featureops_core::files::hold;
@@ -31,6 +32,9 @@ const OFF_VARIANT: &str = "off_variant";
 pub const SETTLED: &str = "settled";
 /// No digest, but the time of the latest `export` that was applied, in Unix milliseconds.
 pub const EXPORTED: &str = "exported";
+
+/// The digests of the parts that a record leaves out.
+static EMPTY: LazyLock<Digests> = LazyLock::new(|| digests(&Flag::default()));
 
 /// Which side wins where both have changed.
 #[derive(Debug, Clone, Copy)]
@@ -104,6 +108,12 @@ fn merged_entry(digest: u64) -> Entry {
 /// The digest by which the record knows an entry that is no flag and no list.
 pub fn digest_of(entry: &impl Message) -> u64 {
     xxhash_rust::xxh3::xxh3_64(&entry.encode_to_vec())
+}
+
+/// The digest by which the record knows a segment's list. The order of the users and repetitions do not count.
+pub fn list_digest(users: &[String]) -> u64 {
+    let sorted = Vec::from_iter(BTreeSet::from_iter(users.iter().map(String::as_str)));
+    xxhash_rust::xxh3::xxh3_64(sorted.join("\n").as_bytes())
 }
 
 fn part_digest(all: &Digests, part: &str) -> u64 {
@@ -308,16 +318,13 @@ impl<'a> Drift<'a> {
 
     /// Gives the file's flags the parts that stay, and takes out those that stay archived.
     pub fn merge_flags(&mut self, file: &mut Definitions, live: &Definitions) {
-        let empty = digests(&Flag::default());
         let guardrails = &mut file.guardrails;
         file.flags.retain(|key, flag| {
             let path = format!("flags.{key}");
             let base: Option<Digests> = self.base.get(&path).map(|base_entry| {
-                empty
-                    .clone()
-                    .into_iter()
-                    .chain(base_entry.parts.clone())
-                    .collect()
+                let mut parts = Digests::clone(&EMPTY);
+                parts.extend(base_entry.parts.clone());
+                parts
             });
 
             let mut said = Flag::default();
@@ -331,7 +338,8 @@ impl<'a> Drift<'a> {
                     guardrails.remove(key);
                     return false;
                 }
-                _ => digests(flag),
+                Some(archived) => self.revived_digests(key, flag, archived),
+                None => digests(flag),
             };
 
             // Targeting that waits is recorded as it was last applied, as its digest is.
@@ -348,7 +356,7 @@ impl<'a> Drift<'a> {
                 .and_then(|entry| entry.parts.get(EXPORTED).copied());
             let export = applied_export.max(copy_time_ms(self.request, key));
             parts.extend(export.map(|time_ms| (EXPORTED.to_owned(), time_ms)));
-            parts.retain(|part, digest| part == TARGETING || empty.get(part) != Some(digest));
+            parts.retain(|part, digest| part == TARGETING || EMPTY.get(part) != Some(digest));
             self.note(
                 path,
                 Entry {
@@ -487,6 +495,16 @@ impl<'a> Drift<'a> {
         settled
     }
 
+    /// The digests to record of a file's flag that replaces an archived one, whose draws it goes on with.
+    fn revived_digests(&self, key: &str, flag: &Flag, archived: &Flag) -> Digests {
+        let mut said = digests(flag);
+        let settled = self.settled_digests(key, (flag, &said), (archived, &digests(archived)));
+        if settled != said {
+            said.insert(SETTLED.to_owned(), part_digest(&settled, TARGETING));
+        }
+        said
+    }
+
     /// Keeps the value that a flag serves since it was switched off here. Returns the parts that then differ from `merged`.
     fn keep_safe_value(
         &mut self,
@@ -539,7 +557,7 @@ impl<'a> Drift<'a> {
         let mut next = said.clone();
         let was_off = base
             .get(STATE)
-            .is_some_and(|digest| *digest != of(&digests(&Flag::default()), STATE));
+            .is_some_and(|digest| *digest != of(&EMPTY, STATE));
         for part in said.keys() {
             if of(&settled, part) == of(&ours, part) {
                 continue;
@@ -805,12 +823,11 @@ impl<'a> Drift<'a> {
             return self.choice.replaces;
         };
         let is_same = |flag: &Flag| {
-            let empty = digests(&Flag::default());
             digests(flag).iter().all(|(part, digest)| {
                 let settled = base.parts.get(SETTLED).filter(|_| part == TARGETING);
                 let applied = settled.or(base.parts.get(part));
                 let is_left_out = part == OFF_VARIANT && applied.is_none();
-                is_left_out || applied.or(empty.get(part)) == Some(digest)
+                is_left_out || applied.or(EMPTY.get(part)) == Some(digest)
             })
         };
 

@@ -7,10 +7,11 @@ use std::collections::BTreeSet;
 use featureops_core::definition;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::import_flags_request::{Conflicts, ImportedSegment};
-use featureops_proto::v1::{self, AskStep, ChangeRequest, Guard, Metric, Segment};
+use featureops_proto::v1::{self, AppliedFile, AskStep, ChangeRequest, Guard, Metric, Segment};
 use tonic::{Code, Status};
 
 use super::definitions::{Definitions, path_of};
+use super::drift::{WHOLE, list_digest};
 use crate::caller::Caller;
 use crate::changes;
 
@@ -85,42 +86,73 @@ async fn has_effect(caller: &Caller, operation: Operation) -> Result<bool, Statu
     }
 }
 
-/// The paths of the file's lists, metrics and guardrails whose write would change nothing.
-pub async fn without_effect(
-    caller: &Caller,
-    file: &Definitions,
-    live: &Definitions,
-) -> Result<BTreeSet<String>, Status> {
-    let mut paths = BTreeSet::new();
-    for (key, users) in &file.lists {
-        let Some(present) = live.segments.get(key) else {
-            continue;
-        };
-        let write = list_write(&caller.parent(), &present.name, present, users);
-        if !has_effect(caller, write).await? {
-            paths.insert(path_of("lists", key));
+/// What is known about the writes of a file's lists, metrics and guardrails. Both fields name entries by their paths.
+#[derive(Default)]
+pub struct Effects {
+    unchanged: BTreeSet<String>,
+    to_preview: Vec<(String, Operation)>,
+}
+
+impl Effects {
+    /// Compares the entries that the environment has too.
+    pub fn of(
+        caller: &Caller,
+        file: &Definitions,
+        live: &Definitions,
+        applied: &AppliedFile,
+    ) -> Self {
+        let mut effects = Self::default();
+        for (key, users) in &file.lists {
+            if let Some(present) = live.segments.get(key) {
+                let path = path_of("lists", key);
+                let is_as_applied = applied.entries.get(&path).is_some_and(|entry| {
+                    !entry.differs && entry.parts.get(WHOLE) == Some(&list_digest(users))
+                });
+                let write = || list_write(&caller.parent(), &present.name, present, users);
+                effects.add(path, is_as_applied, write);
+            }
+        }
+
+        for (key, wanted) in &file.metrics {
+            if let Some(present) = live.metrics.get(key) {
+                let is_equal = definition::metric(present.clone()) == *wanted;
+                let write = || metric_write(wanted, Some(present));
+                effects.add(path_of("metrics", key), is_equal, write);
+            }
+        }
+
+        for (key, wanted) in &file.guardrails {
+            if let Some(present) = live.guardrails.get(key) {
+                let is_equal = definition::guard(present.clone()) == *wanted;
+                let write = || guard_write(file, wanted, Some(present));
+                effects.add(path_of("guardrails", key), is_equal, write);
+            }
+        }
+
+        // A handler runs on the event loop, so it gets no more than a request could bring it.
+        let max_bytes = caller.host.limits.request_bytes;
+        effects
+            .to_preview
+            .retain(|(_, write)| write.encoded_len() <= max_bytes);
+        effects
+    }
+
+    fn add(&mut self, path: String, is_unchanged: bool, write: impl FnOnce() -> Operation) {
+        if is_unchanged {
+            self.unchanged.insert(path);
+        } else {
+            self.to_preview.push((path, write()));
         }
     }
 
-    for (key, wanted) in &file.metrics {
-        let Some(present) = live.metrics.get(key) else {
-            continue;
-        };
-        let is_equal = definition::metric(present.clone()) == *wanted;
-        if is_equal || !has_effect(caller, metric_write(wanted, Some(present))).await? {
-            paths.insert(path_of("metrics", key));
+    /// The paths of the entries whose write would change nothing.
+    pub async fn without_effect(self, caller: &Caller) -> Result<BTreeSet<String>, Status> {
+        let mut paths = self.unchanged;
+        for (path, write) in self.to_preview {
+            if !has_effect(caller, write).await? {
+                paths.insert(path);
+            }
         }
+        Ok(paths)
     }
-
-    for (key, wanted) in &file.guardrails {
-        let Some(present) = live.guardrails.get(key) else {
-            continue;
-        };
-        let is_equal = definition::guard(present.clone()) == *wanted;
-        if is_equal || !has_effect(caller, guard_write(file, wanted, Some(present))).await? {
-            paths.insert(path_of("guardrails", key));
-        }
-    }
-
-    Ok(paths)
 }

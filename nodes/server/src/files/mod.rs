@@ -2,29 +2,35 @@
 //!
 //! | Step | Where |
 //! |---|---|
+//! | Decode the request | `route` |
 //! | Read the file from the request, and the environment from the state | `definitions` |
 //! | Find the writes that would change nothing | `effects` |
 //! | Tell what an export copied from what a person edited | `exports` |
 //! | Decide who has changed what since the last `apply` | `drift` |
 //! | Turn the file's changes into operations | `operations` |
+//!
+//! A plan can take seconds. So it is made as a report is: off the event loop, and on a copy of the state.
 
 mod definitions;
 mod drift;
 mod effects;
 mod exports;
 mod operations;
+mod route;
 
 use std::collections::BTreeSet;
 
 use featureops_cluster::environment::BoxFuture;
-use featureops_core::refusal;
+use featureops_core::{offload, refusal};
 use featureops_proto::v1::{AppliedFile, AskStep, FilePlan, PlanFileRequest};
 use featureops_state::State;
 use tonic::Status;
 
 use self::definitions::{Definitions, path_of};
-use self::drift::{Drift, WHOLE};
+use self::drift::Drift;
+use self::effects::Effects;
 use self::operations::Plan;
+pub use self::route::route;
 use crate::caller::Caller;
 use crate::changes;
 
@@ -51,24 +57,15 @@ pub fn plan(
 async fn planned(mut caller: Caller, request: PlanFileRequest) -> Result<FilePlan, Status> {
     caller.is_viewer = true;
     let reader = caller.clone();
-    let inputs = caller
-        .host
-        .beside(move || Inputs::read(&reader, request))
-        .await??;
+    let (inputs, effects) = offload(&caller.host, move |_| {
+        let inputs = Inputs::read(&reader, request)?;
+        let effects = Effects::of(&reader, &inputs.file, &inputs.live, &inputs.applied);
+        Ok((inputs, effects))
+    })
+    .await?;
 
-    let needed_lists = inputs.needed_lists();
-    if !needed_lists.is_empty() {
-        return Ok(FilePlan {
-            needed_lists,
-            ..FilePlan::default()
-        });
-    }
-
-    let without_effect = effects::without_effect(&caller, &inputs.file, &inputs.live).await?;
-    caller
-        .host
-        .beside(move || inputs.plan(&without_effect))
-        .await
+    let without_effect = effects.without_effect(&caller).await?;
+    offload(&caller.host, move |_| Ok(inputs.plan(&without_effect))).await
 }
 
 impl Inputs {
@@ -91,20 +88,6 @@ impl Inputs {
             file,
             live,
         })
-    }
-
-    /// The segments whose list was sent as a digest, and has changed on either side since it was last applied.
-    fn needed_lists(&self) -> Vec<String> {
-        let is_as_applied = |key: &str, digest: &u64| {
-            let entry = self.applied.entries.get(&path_of("lists", key));
-            entry.is_some_and(|entry| !entry.differs && entry.parts.get(WHOLE) == Some(digest))
-        };
-
-        let digests = self.file.list_digests.iter();
-        digests
-            .filter(|(key, digest)| !is_as_applied(key, digest))
-            .map(|(key, _)| key.clone())
-            .collect()
     }
 
     /// `without_effect` has the paths of the entries whose write would change nothing.

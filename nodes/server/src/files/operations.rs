@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::definition;
-use featureops_core::files::{hold, list_digest};
+use featureops_core::files::hold;
 use featureops_evaluation::flagd::asked;
 use featureops_proto::internal::flag::{differing, set_fields};
 use featureops_proto::internal::names;
@@ -12,7 +12,7 @@ use featureops_proto::v1::{self, Flag, Segment};
 use prost_types::Timestamp;
 
 use super::definitions::{Definitions, path_of};
-use super::drift::{Drift, digest_of};
+use super::drift::{Drift, digest_of, list_digest};
 use super::effects::{guard_write, list_write, metric_write};
 
 /// More than prerequisites and segments may nest. It bounds the work of ordering a file that has a longer chain.
@@ -228,11 +228,6 @@ impl<'a> Plan<'a> {
     }
 
     fn add_list(&mut self, key: &str, file: &Definitions, wanted: &Segment, present: &Segment) {
-        // A digest stands only for a list that both sides have as it was last applied.
-        if file.list_digests.contains_key(key) {
-            return;
-        }
-
         let lacks_list = wanted.unit_count == 0 && present.unit_count > 0;
         let nobody = (lacks_list && self.drift.had_list(key)).then(Vec::new);
         if let Some(users) = file.lists.get(key).or(nobody.as_ref()) {

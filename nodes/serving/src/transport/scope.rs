@@ -11,6 +11,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use featureops_core::access::grant::{Grant, granted};
 use featureops_core::access::rules::{self, At, Flags, Rule};
+use featureops_core::paths::PLAN_FILE;
 use featureops_core::refusal;
 use featureops_proto::internal::names;
 use prost_reflect::{DescriptorPool, DynamicMessage, MessageDescriptor, Value};
@@ -42,12 +43,13 @@ pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) 
     };
 
     let (parts, body) = request.into_parts();
-    let Ok(bytes) = axum::body::to_bytes(body, host.limits.request_bytes + HEAD_BYTES).await else {
-        let message = format!(
-            "the request has more than {} bytes, or is incomplete",
-            host.limits.request_bytes
-        );
-
+    let max_bytes = if parts.uri.path() == PLAN_FILE {
+        host.limits.plan_bytes()
+    } else {
+        host.limits.request_bytes
+    };
+    let Ok(bytes) = axum::body::to_bytes(body, max_bytes + HEAD_BYTES).await else {
+        let message = format!("the request has more than {max_bytes} bytes, or is incomplete");
         return refused(Status::out_of_range(message));
     };
 

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use featureops_core::files::list_digest;
 use serde_json::{Value, json};
 
 use super::{Caller, PRODUCTION, items, play, prices, text};
@@ -495,17 +494,62 @@ fn a_split_that_names_no_attribute_gets_its_accounts_back_and_keeps_them() {
     });
 }
 
+/// Applies a split that names no attribute, and inherits `accountId`. Returns who then has `seats`.
+fn inherit_accounts(operator: &Caller<'_>) -> BTreeSet<u32> {
+    for serves in [
+        "sticky on=40%,off=60% by accountId",
+        "on",
+        "sticky on=40%,off=60%",
+    ] {
+        apply(operator, &seats(operator, serves));
+    }
+    seated(operator)
+}
+
+#[test]
+fn a_share_with_an_inherited_attribute_is_merged_with_a_colleagues_rule() {
+    play(|operator| {
+        let accounts = inherit_accounts(operator);
+        operator.run(r#"flag off seats --for 'country = "FR"'"#);
+
+        for serves in ["sticky on=60%,off=40%", "sticky on=70%,off=30%"] {
+            let report = apply(operator, &seats(operator, serves));
+            assert_eq!(report["state"], "applied", "{report}");
+            assert_says(text(&report["drift"][0]), "gets the file's edit");
+
+            let flag = operator.flag("seats");
+            assert_eq!(flag["rules"][0]["variant"], "off");
+            assert_eq!(flag["rules"][1]["split"]["attribute"], "accountId");
+            assert!(seated(operator).is_superset(&accounts));
+        }
+        assert!(seated(operator).len() > accounts.len());
+
+        let path = seats(operator, "sticky on=70%,off=30% by teamId");
+        outcome(operator, &format!("apply {path}"), CONFLICT);
+        apply(operator, &seats(operator, "on"));
+        assert_eq!(seated(operator).len(), 60);
+        assert_eq!(operator.flag("seats")["rules"][0]["variant"], "off");
+    });
+}
+
+#[test]
+fn a_flag_that_a_file_brings_back_has_no_drift_from_its_inherited_attribute() {
+    play(|operator| {
+        let accounts = inherit_accounts(operator);
+        apply(operator, &seats(operator, "on"));
+        operator.run("flag archive seats --yes");
+
+        let path = seats(operator, "sticky on=40%,off=60%");
+        operator.run(&format!("apply --overwrite=seats --yes {path}"));
+        assert_eq!(seated(operator), accounts);
+        assert_in_step(operator, &path);
+    });
+}
+
 #[test]
 fn an_edit_that_has_waited_keeps_an_attribute_that_the_file_does_not_name() {
     play(|operator| {
-        for serves in [
-            "sticky on=40%,off=60% by accountId",
-            "on",
-            "sticky on=40%,off=60%",
-        ] {
-            apply(operator, &seats(operator, serves));
-        }
-        let accounts = seated(operator);
+        let accounts = inherit_accounts(operator);
 
         // Switching the flag off is not held back, so the file is recorded while its rule waits.
         operator.run("trip seats --reason errors");
@@ -633,23 +677,42 @@ fn a_plan_names_its_entries_by_their_keys_and_refuses_other_keys() {
 }
 
 #[test]
-fn a_plan_asks_for_a_list_only_if_either_side_has_changed_it() {
+fn a_list_is_written_only_if_its_users_have_changed() {
     play(|operator| {
         write(operator, "early.txt", "ann\nbo");
         apply(
             operator,
             &keep_labs(operator, &json!({"list": "early.txt"})),
         );
-        let needed = |users: [&str; 2]| {
-            let digest = list_digest(&users.map(str::to_owned)).to_string();
-            let fields = json!({"segments": {"early": {}}, "listDigests": {"early": digest}});
-            plan_file(operator, fields)["neededLists"].clone()
+        let planned = |users: &[&str]| {
+            let fields = json!({"segments": {"early": {}}, "lists": {"early": {"keys": users}}});
+            plan_file(operator, fields)["paths"].clone()
         };
 
-        assert_eq!(needed(["bo", "ann"]), json!([]));
-        assert_eq!(needed(["ann", "cy"]), json!(["early"]));
+        assert_eq!(planned(&["bo", "ann", "bo"]), json!([]));
+        assert_eq!(planned(&["ann", "cy"]), json!(["lists.early"]));
         operator.run("segment add early --unit di");
-        assert_eq!(needed(["ann", "bo"]), json!(["early"]));
+        assert_eq!(planned(&["ann", "bo", "di"]), json!([]));
+    });
+}
+
+#[test]
+fn files_and_their_plan_can_be_larger_than_any_other_request() {
+    play(|operator| {
+        operator.run("flag create cart");
+        let large = json!({"variants": {"long": "x".repeat(180_000)}, "defaultVariant": "long"});
+        let mut flags: Value = (0..26)
+            .map(|number| (format!("cart-{number}"), large.clone()))
+            .collect();
+        // With a conflict the plan is not submitted, which one request could not do.
+        flags["cart"] = turned_on();
+        let path = keep(operator, json!({"flags": flags}));
+
+        // The node reads a limited token's request twice.
+        let admin = operator.add("admin", "admin");
+        let viewer = admin.add_with("viewer", "--role view --flag-prefix cart");
+        let report = outcome(&viewer, &format!("plan {path}"), CONFLICT);
+        assert_says(text(&report["conflicts"][0]), "flags.cart: ");
     });
 }
 
