@@ -3,7 +3,7 @@
 //! A ramp has no attribute and no hashing of its own. An older relay would ignore such a field, and serve other users.
 
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Flag, Ramp, Rule, Split};
+use featureops_proto::v1::{Flag, Hashing, Ramp, Rule, Split};
 
 use super::Kind;
 use crate::flags::audiences::{covers, same_audience};
@@ -14,6 +14,14 @@ fn attribute(split: &Split) -> &str {
         "targetingKey" => "",
         other => other,
     }
+}
+
+/// Another product's hash, without the boundaries, which belong to the share.
+fn hash(split: &Split) -> Option<Hashing> {
+    split.hashing.as_deref().map(|hashing| Hashing {
+        exact_ends: Vec::new(),
+        ..hashing.clone()
+    })
 }
 
 fn served(split: &Split) -> impl Iterator<Item = &String> {
@@ -37,11 +45,7 @@ fn ramp_redraws(old: &Split, ramp: &Ramp) -> bool {
 
 fn redraws(old: &Split, rule: &Rule) -> bool {
     match &rule.serve {
-        // A split that names no attribute keeps another product's hashing.
-        Some(Serve::Split(split)) if old.hashing.is_some() => {
-            !split.attribute.is_empty() && split.attribute != old.attribute
-        }
-        Some(Serve::Split(split)) => attribute(old) != attribute(split),
+        Some(Serve::Split(split)) => attribute(old) != attribute(split) || hash(old) != hash(split),
         Some(Serve::Ramp(ramp)) => ramp_redraws(old, ramp),
         _ => false,
     }
@@ -65,8 +69,8 @@ fn predecessor<'a>(old: &'a Flag, new: &Flag, rule: &Rule) -> Option<&'a Split> 
     }
 }
 
+/// Both definitions are stored ones, so each split has the attribute and the hash that it has inherited.
 pub(super) fn compare(old: &Flag, new: &Flag) -> Vec<Kind> {
-    // A schedule's rules have no buckets yet, so equal rules may differ in those.
     let is_kept = |rule: &Rule| {
         let is_same = |known: &Rule| {
             known.conditions == rule.conditions

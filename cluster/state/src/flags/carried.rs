@@ -118,6 +118,7 @@ pub(crate) fn names_off_variant(command: &Command) -> bool {
 /// Removes the output field `audience_rules`, which an author sends back with the flag that they have read.
 ///
 /// Schedules and change requests store flags as they come. A node of the previous release would store them without that field.
+/// No earlier release has written the field, so old entries stay as they are. A command without flags costs one `match`.
 pub(crate) fn clear_audience_rules(command: &mut Command) {
     for flag in flags_in(command) {
         flag.audience_rules.clear();

@@ -3,9 +3,9 @@
 //! A flag stores one draw for each audience that it has divided: the attribute or hash that placed the users, and the orders in
 //! which the buckets were handed over. A draw outlasts its rule, so a share finds its users again after 0%, 100% or an exclusion.
 //!
-//! Evaluation never reads a draw. The planner writes a draw's attribute and hash into each new split, with [`find`]. The state
-//! machine keeps the draws with [`record`], and gives a sticky split its buckets with [`order`]: with two variants for any share,
-//! and with more for weights that the audience has had before.
+//! Evaluation never reads a draw. [`find`] tells which draw a new split goes on from, and the planner writes that draw's attribute
+//! and hash into the split. The state machine keeps the draws with [`record`], and gives a sticky split its buckets with [`order`]:
+//! with two variants for any share, and with more for weights that the audience has had before.
 
 use featureops_proto::log::{Draw, Draws};
 use featureops_proto::v1::rule::Serve;
@@ -209,7 +209,7 @@ pub fn rewritten<'a>(
 /// The draw that a wanted rule's split goes on from. `all` comes from [`with_present`], and `wanted` are the rules that are
 /// written together with `rule`. The first of these decides:
 ///
-/// 1. the present split that the rule [rewrites](rewritten),
+/// 1. the present split that the rule [rewrites](rewritten), unless the rule gets its users from a wider split ahead of that one,
 /// 2. the present split that serves its audience,
 /// 3. the draw of the same audience,
 /// 4. the draw of a wider audience that served these users last,
@@ -222,15 +222,21 @@ pub fn find<'a>(
     rule: &Rule,
     covers: Covers,
 ) -> Match<'a> {
-    let serving = || {
+    let serving = |audience: &[Condition]| {
         let mut rules = present.rules.iter();
         rules
-            .find(|old| covers(&old.conditions, &rule.conditions))
+            .find(|old| covers(&old.conditions, audience))
             .filter(|old| divides(old))
     };
-    let source = rewritten(present, wanted, rule, covers)
-        .or_else(serving)
-        .unwrap_or(rule);
+    let has_users = wanted
+        .iter()
+        .find(|other| covers(&other.conditions, &rule.conditions))
+        .is_none_or(|first| covers(&rule.conditions, &first.conditions));
+    let source = match rewritten(present, wanted, rule, covers) {
+        Some(old) if has_users => serving(&old.conditions).unwrap_or(old),
+        Some(old) => old,
+        None => serving(&rule.conditions).unwrap_or(rule),
+    };
 
     let of_audience = all.draws.iter().find(|draw| {
         covers(audience_of(draw), &source.conditions)
@@ -289,7 +295,7 @@ fn places_alike(one: &Draw, other: &Draw) -> bool {
     })
 }
 
-/// The rule that has served this rule's users so far: the split with its id, or else the first rule for all of them.
+/// The rule whose buckets a split must keep: the split with its id, from which it was settled, or else the first rule for all its users.
 fn predecessor<'a>(present: &'a [Rule], rule: &Rule) -> Option<&'a Rule> {
     let namesake = present
         .iter()
@@ -339,7 +345,15 @@ pub fn drawn_runs(draw: &Draw, split: &Split) -> Option<Vec<Run>> {
 }
 
 /// The remembered buckets for a sticky split's weights. `None` leaves the split with the map that it has.
-fn remembered_runs(rule: &Rule, present: &[Rule], all: &Draws) -> Option<Vec<Run>> {
+///
+/// The audience's own orders come first, and then those of the draw that it `goes_on_from`. A draw may have no order for these
+/// weights, as after 0% or with other variants, so the wider audiences lend theirs last.
+fn remembered_runs(
+    rule: &Rule,
+    goes_on_from: Option<&Draw>,
+    present: &[Rule],
+    all: &Draws,
+) -> Option<Vec<Run>> {
     let split = split_of(rule).filter(|split| split.sticky)?;
     let previous = predecessor(present, rule);
     let listed = BucketMap::in_listed_order(split);
@@ -350,13 +364,14 @@ fn remembered_runs(rule: &Rule, present: &[Rule], all: &Draws) -> Option<Vec<Run
 
     let divided = previous.filter(|old| is_divided(old));
     let audience = &divided.unwrap_or(rule).conditions;
-    let of_audience = orders_of(all, same_audience, audience);
-    let wider = orders_of(all, audiences::covers, audience);
+    let orders = orders_of(all, same_audience, audience)
+        .chain(goes_on_from.into_iter().flat_map(|draw| &draw.orders))
+        .chain(orders_of(all, audiences::covers, audience));
     let served = divided.and_then(split_of).and_then(BucketMap::of);
 
     // From 0% or 100% every map moves equally few users, so a split without a past starts as a new one does.
     let first_map = if divided.is_none() { listed } else { None };
-    fitting_runs(split, of_audience.chain(wider), first_map, served.as_ref())
+    fitting_runs(split, orders, first_map, served.as_ref())
 }
 
 /// Gives the settled sticky splits of `definition` the buckets that their shares have in `present`, or had before.
@@ -371,12 +386,17 @@ pub fn order(definition: &mut Flag, present: &Flag, stored: &Draws, now_ms: i64)
     let served = present_rules(present, now_ms);
     let mut all = stored.clone();
     remember_all(&mut all.draws, &served);
+    let wanted = definition.rules.clone();
     for rule in definition
         .rules
         .iter_mut()
         .filter(|rule| is_new_split(rule))
     {
-        let runs = remembered_runs(rule, &served, &all);
+        let draw = match find(&all, present, &wanted, rule, featureops_rules::covers) {
+            Match::One(draw) => Some(draw),
+            Match::New | Match::Several(_) => None,
+        };
+        let runs = remembered_runs(rule, draw, &served, &all);
         if let (Some(Serve::Split(split)), Some(runs)) = (&mut rule.serve, runs) {
             split.runs = runs;
         }
@@ -386,6 +406,8 @@ pub fn order(definition: &mut Flag, present: &Flag, stored: &Draws, now_ms: i64)
 /// Gives another product's hashing back to a sticky split that returns after 100% or an exclusion, and names none.
 ///
 /// It serves the definitions that no planner has seen: a rollout's stages, and requests that were submitted before the raise.
+/// Those must get the hash that level 10 gave them, which passes over a split at 0% or 100%. So it does not ask [`find`], and the
+/// planner overrules it where the two differ.
 pub fn keep_hashing(definition: &mut Flag, present: &Flag, stored: &Draws) {
     for rule in &mut definition.rules {
         let names_none = split_of(rule).is_some_and(|split| {

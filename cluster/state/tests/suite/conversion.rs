@@ -2,7 +2,7 @@
 
 use featureops_evaluation::{Context, Snapshot, compile, evaluate};
 use featureops_proto::internal::flag::{
-    clear_clocks, definition, plain_condition, running_audience_rule, serving,
+    clear_clocks, clear_maps, definition, plain_condition, running_audience_rule, serving,
 };
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::condition::Operator;
@@ -11,6 +11,8 @@ use featureops_proto::v1::{self, Flag, Rule, Split};
 use featureops_proto::{Collection, id_of, log, timestamp};
 use featureops_state::{FEATURE_LEVEL, MAX_HISTORY, ROLLING_LEVEL, State};
 use proptest::prelude::*;
+use proptest::strategy::ValueTree as _;
+use proptest::test_runner::TestRunner;
 use prost::Message as _;
 use prost_types::Struct;
 
@@ -364,35 +366,75 @@ fn rules_of(driver: &Driver) -> Vec<Rule> {
     serving(&banner(driver)).rules
 }
 
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
+/// Whether the edits have divided both of the audiences that are wider than the first one.
+fn divide_both_wider_audiences(edits: &[Edit]) -> bool {
+    let divide = |wider: usize| {
+        edits.iter().any(|edit| match edit {
+            Edit::Rule(_, Serving::Variant(_) | Serving::NoRule) => false,
+            Edit::Rule(place, _) => *place == wider,
+            _ => false,
+        })
+    };
+    divide(1) && divide(3)
+}
 
-    #[test]
-    fn a_generated_flag_serves_alike_and_gives_its_next_share_to_the_same_users(
-        edits in proptest::collection::vec(any_edit(), 1..12),
-        place in 0..AUDIENCES.len(),
-        twentieths in 1u32..20,
-    ) {
-        // The first audience can borrow an order from two wider ones. If a split of three variants has made the newest unfit,
-        // level 10 tries the next newest of either audience, and a draw first tries its own older ones.
-        let has_three_ways = |edit: &Edit| matches!(edit, Edit::Rule(1 | 3, Serving::ThreeWays { .. }));
-        let place = place.max(usize::from(edits.iter().any(has_three_ways)));
+/// Every next share is compared. It may differ in one way: an audience inside two wider ones, which were both divided, can borrow
+/// another bucket order. Level 10 lends the newest order of either. A draw lends those of the rule that served these users first.
+#[test]
+fn a_generated_flag_serves_alike_and_gives_its_next_share_to_the_same_users() {
+    const FLAGS: usize = 500;
+    const MAX_OTHER_ORDERS: usize = 10;
 
+    let histories = proptest::collection::vec(any_edit(), 1..12);
+    let cases = (histories, 0..AUDIENCES.len(), 1u32..20);
+    let mut runner = TestRunner::deterministic();
+    let mut other_orders = 0;
+    for _ in 0..FLAGS {
+        let (edits, place, twentieths) = cases.new_tree(&mut runner).unwrap().current();
         let mut old = with_banner(ROLLING_LEVEL);
-        for edit in edits {
-            make(&mut old, edit);
+        for edit in &edits {
+            make(&mut old, *edit);
         }
         let mut raised = raised_copy(&old);
-        prop_assert_eq!(
+        assert_eq!(
             old.state.draws("production", "banner"),
-            raised.state.draws("production", "banner")
+            raised.state.draws("production", "banner"),
+            "{edits:?}"
         );
 
         let next = Edit::Rule(place, share(twentieths * 5, false, By::User));
-        make(&mut old, next);
-        make(&mut raised, next);
-        prop_assert_eq!(rules_of(&old), rules_of(&raised));
+        let [mut old_rules, mut new_rules] = [&mut old, &mut raised].map(|driver| {
+            make(driver, next);
+            rules_of(driver)
+        });
+        if old_rules != new_rules && place == 0 && divide_both_wider_audiences(&edits) {
+            other_orders += 1;
+            clear_maps(&mut old_rules[..1]);
+            clear_maps(&mut new_rules[..1]);
+        }
+        assert_eq!(old_rules, new_rules, "{next:?} after {edits:?}");
     }
+
+    println!("{other_orders} of {FLAGS} next shares borrow another order than at level 10");
+    assert!(other_orders <= MAX_OTHER_ORDERS, "{other_orders}");
+}
+
+#[test]
+fn a_share_inside_two_released_ones_gets_the_users_of_the_narrower_from_the_raise_on() {
+    let mut old = with_banner(ROLLING_LEVEL);
+    make(&mut old, Edit::Rule(1, share(30, false, By::User)));
+    make(&mut old, Edit::Rule(3, share(30, true, By::User)));
+    let germans = rules_of(&old).remove(0);
+    let mut released = banner(&old);
+    released.rules.clear();
+    old.done(set(released));
+
+    let mut raised = raised_copy(&old);
+    for driver in [&mut old, &mut raised] {
+        make(driver, Edit::Rule(0, share(30, false, By::User)));
+    }
+    assert_ne!(rules_of(&old)[0].serve, germans.serve);
+    assert_eq!(rules_of(&raised)[0].serve, germans.serve);
 }
 
 #[test]

@@ -212,3 +212,24 @@ fn a_split_is_matched_by_its_users_and_by_a_name_but_not_by_its_place() {
         assert_eq!(matched(&present, &wanted), expected, "case {number}");
     }
 }
+
+#[test]
+fn a_split_behind_a_wider_one_counts_only_while_it_stays_there() {
+    let nordics = rule("nordics", "country", &["NO", "SE"], share(30));
+    let present = maps(vec![nordics.clone(), norway(imported())]);
+
+    assert_eq!(matched(&present, &[norway(share(40))]), ["nordics"]);
+    assert_eq!(matched(&present, &[nordics, norway(share(40))]), ["norway"]);
+}
+
+#[test]
+fn a_split_that_is_widened_at_zero_keeps_its_order() {
+    let turned = Serve::Split(sticky(&[("off", 70), ("on", 30)]));
+    let mut driver = with_rule(norway(turned));
+    let before = placement(&driver);
+    write(&mut driver, maps(vec![norway(share(0))]));
+
+    let widened = rule("norway", "country", &["NO", "SE"], share(30));
+    write(&mut driver, maps(vec![widened]));
+    assert!(placement(&driver) == before);
+}

@@ -1,6 +1,6 @@
 //! Every way of writing a split goes on from its audience's draw: a promotion, the console's editor, and a rule's text.
 
-use featureops_simulation::story::{Person, Story};
+use featureops_simulation::story::{HOUR, Person, Story};
 use serde_json::json;
 
 use super::{SPAIN, Served, count_on, crowd, with_flag};
@@ -95,7 +95,9 @@ fn a_promotion_copies_another_attribute_and_its_absence() {
 
         for (by, expected) in [("", false), ("--by account", true)] {
             staging.run(&format!("flag on f --share 50% {by}"));
-            operator.run(PROMOTE);
+            let answer = operator.attempt(PROMOTE);
+            let said = answer.stdout + &answer.stderr;
+            assert_says(&said, "other users get its variants");
             assert_eq!(is_by_account(&crowd(operator)), expected, "{by}");
         }
     });
@@ -180,14 +182,47 @@ fn a_written_split_is_by_its_audiences_attribute_unless_it_names_another() {
             set_rules(operator, &[detour]);
             set_rules(operator, &[r#"plan = "team" -> on"#]);
 
-            set_rules(operator, &[returning]);
-            assert_eq!(crowd(operator), before, "{detour}");
+            for run in 1..=2 {
+                set_rules(operator, &[returning]);
+                assert_eq!(crowd(operator), before, "{detour}, run {run}");
+            }
 
             operator.run("flag on f");
             set_rules(operator, &[&format!("{returning} by targetingKey")]);
             assert!(!is_by_account(&crowd(operator)), "{detour}");
         });
     }
+}
+
+#[test]
+fn an_attribute_goes_only_if_its_author_has_read_it_and_removed_it() {
+    with_flag(|story, operator| {
+        let ada = operator.invite("ada", "--role admin");
+        let by_account = "flag on f --share 40% --by account";
+        ada.run(by_account);
+        let before = crowd(&ada);
+
+        // These commands read the flag, but their author has not.
+        let rule = "--rule 'all: always -> sticky on=40%,off=60%'";
+        ada.run(&format!("flag set f --update {rule} --add-tag web"));
+        ada.run(&format!("schedule create f --at +1h {rule}"));
+        story.skip(2 * HOUR);
+        assert_eq!(crowd(&ada), before);
+
+        let mut copy = ada.json("flag get f");
+        copy["rules"][0]["split"]["attribute"] = "".into();
+        let file = story.file("f.json", copy.to_string());
+        ada.run(&format!("flag set f --file {file}"));
+        assert!(!is_by_account(&crowd(&ada)));
+
+        ada.run(by_account);
+        let mut browser = Browser::sign_in(story, &ada);
+        let editor = browser.open("flags/f");
+        let review = browser.submit(&editor, "review", &[("rule.0.by", "")]);
+        let saved = browser.submit(&review.into_body(), "save", &[]);
+        assert!(saved.status().is_redirection(), "{}", saved.body());
+        assert!(!is_by_account(&crowd(&ada)));
+    });
 }
 
 #[test]
@@ -232,7 +267,7 @@ fn a_new_audience_takes_the_draw_of_the_rule_that_served_it() {
             operator,
             &[
                 r#"south: country in ["ES", "IT"] -> sticky on=40%,off=60% by account"#,
-                "rest: always -> sticky on=10%,off=90%",
+                "rest: always -> sticky off=90%,on=10%",
             ],
         );
         let before = crowd(operator);

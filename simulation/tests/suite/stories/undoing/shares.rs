@@ -138,7 +138,17 @@ fn a_rule_that_draws_a_share_anew_says_so() {
     for (by, rule, is_redrawn) in [
         ("", ramp.as_str(), false),
         ("--by account", ramp.as_str(), true),
-        ("--by account", "always -> split on=40%,off=60%", true),
+        ("--by account", "always -> split on=40%,off=60%", false),
+        (
+            "--by account",
+            "always -> split on=40%,off=60% by targetingKey",
+            true,
+        ),
+        (
+            "",
+            r#"always -> split on=40%,off=60% hashed unleash "f""#,
+            true,
+        ),
     ] {
         with_flag(|_, operator| {
             operator.run(&format!("flag on f --share 40% {by}"));
