@@ -146,9 +146,6 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
         Some(calls::flag(session, &args.flag).await?)
     };
     if let Some(today) = &today {
-        if paths.iter().any(|path| path == "rules") {
-            items::keep_audience(today, &mut flag);
-        }
         args.items.apply(today, &mut flag, &mut paths)?;
         base = base_of_items(today, &flag, &paths, &replaced_lists);
     }
@@ -190,6 +187,7 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
             action: Some(action),
             ..v1::Schedule::default()
         }),
+        keep_experiment_audience: true,
         ..Default::default()
     };
 
@@ -197,7 +195,8 @@ async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> {
     // The schedule is stored, so a failure to read the clock must not fail the command.
     let _ = crate::clock::warn_if_behind(session).await;
     if let Some(today) = &today {
-        items::note_replaced_lists(today, &named_flag, &replaced_lists);
+        let replaced = items::replaceable(today, &named_flag);
+        items::note_replaced_lists(&replaced, &named_flag, &replaced_lists);
     }
     let verb = verb(args.write.dry_run, "scheduled", "would schedule");
     let id = key_of(&schedule.name);

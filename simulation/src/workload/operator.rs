@@ -559,7 +559,7 @@ impl Operator {
         let request = v1::CreateScheduleRequest {
             schedule: Some(schedule),
             request_id,
-            validate_only: false,
+            ..v1::CreateScheduleRequest::default()
         };
 
         command!(

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use featureops_proto::Collection::Flags;
-use featureops_proto::internal::flag::{FIELDS, copy, has_whole_floats, variant_meaning_off};
+use featureops_proto::internal::flag::{FIELDS, has_whole_floats, variant_meaning_off};
 use featureops_proto::v1;
 use featureops_terminal::failure::{Exit, Failure, present};
 use featureops_terminal::render::split_pair;
@@ -201,7 +201,7 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     }
     let name = session.name(Flags, &args.key)?;
     let mut read_etag = String::new();
-    let (flag, mask) = match &args.file {
+    let (mut flag, mut mask) = match &args.file {
         Some(path) => {
             let (mut flag, named_fields) = read_named(path)?;
             crate::check_defines(&flag.name, &name)?;
@@ -216,53 +216,45 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     };
 
     let guarded = args.file.is_some() && args.etag.is_none() && !read_etag.is_empty();
-    let etag = args.etag.clone().unwrap_or(read_etag);
+    let mut etag = args.etag.clone().unwrap_or(read_etag);
     let writer = session.writer(&args.write)?;
-    let before = match present(calls::flag(session, &args.key).await) {
-        // The write then gets the same refusal, which the audit log records.
-        Err(failure) if failure.exit == Exit::NotPermitted => None,
-        fetched => fetched?,
-    };
+    let before = read_before(session, &args).await?;
 
-    let mut flag = flag;
-    let mut mask = mask;
-    let mut etag = etag;
     let replaced_lists = mask.clone();
-    if !args.items.is_empty() {
-        let before = calls::flag(session, &args.key).await?;
-        args.items.apply(&before, &mut flag, &mut mask)?;
+    if let Some(before) = &before
+        && !args.items.is_empty()
+    {
+        args.items.apply(before, &mut flag, &mut mask)?;
 
         // The other items are written as they were read.
         if etag.is_empty() {
-            etag = before.etag;
+            etag.clone_from(&before.etag);
         }
     }
 
-    let replaced = before
-        .as_ref()
-        .filter(|before| args.file.is_none() && !before.archived);
-    if let Some(before) = replaced
-        && (!args.update || mask.iter().any(|path| path == "rules"))
-    {
-        items::keep_audience(before, &mut flag);
-    }
+    let live = before.as_ref().filter(|before| !before.archived);
+    let replaced = match args.file {
+        Some(_) => live.cloned(),
+        None => live.map(|live| items::replaceable(live, &flag)),
+    };
     let named_flag = flag.clone();
 
     // Whoever edits a copy of the flag has seen every field that it lacks.
     let is_edited_copy = args.file.is_some() && !etag.is_empty();
     if !args.update && !is_edited_copy {
-        let live = before.as_ref().filter(|before| !before.archived);
         add_safe_variant(&mut flag, live, &mask);
-        let reset = live.map(|live| items::reset_fields(live, &flag, &mask));
-        confirm_resets(session, &args.write, &reset.unwrap_or_default())?;
+        if let Some(replaced) = &replaced {
+            let reset = items::reset_fields(replaced, &flag, &mask);
+            confirm_resets(session, &args.write, &reset)?;
+
+            // A person who was asked has agreed to lose only what the flag had then.
+            if etag.is_empty() && !reset.is_empty() && !session.is_confirmed() {
+                etag.clone_from(&replaced.etag);
+            }
+        }
     }
 
-    if args.update
-        && let Some(before) = &before
-    {
-        gate_by_prerequisites(before, &mut flag, &mut mask);
-    }
-
+    let may_gate = args.update && mask.iter().all(|path| path != "default_variant");
     let replaces_variants = args.update && !args.fields.variant.is_empty();
     let is_dropped = |name: &String| !flag.variants.contains_key(name);
     let drops_variant = replaces_variants
@@ -275,6 +267,8 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
             .update
             .then_some(prost_types::FieldMask { paths: mask }),
         etag,
+        keep_experiment_audience: args.file.is_none(),
+        gate_by_prerequisites: may_gate,
         ..Default::default()
     };
 
@@ -286,11 +280,31 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         _ => failure,
     })?;
 
-    if let Some(before) = replaced {
-        items::note_replaced_lists(before, &named_flag, &replaced_lists);
+    if let Some(replaced) = &replaced
+        && args.file.is_none()
+    {
+        items::note_replaced_lists(replaced, &named_flag, &replaced_lists);
+    }
+    if may_gate && live.is_some_and(|live| is_gated(live, &flag)) {
+        progress(
+            "note: users who fail a prerequisite get the default, so that is off now, and a last rule serves the others",
+        );
     }
 
     show_written(session, &flag, verb(args.write.dry_run, "set", "would set"))
+}
+
+/// The flag that a command replaces or edits. Only an edit of one of its items cannot do without it.
+async fn read_before(session: &Session, args: &SetArgs) -> Result<Option<v1::Flag>, Failure> {
+    let fetched = calls::flag(session, &args.key).await;
+    if !args.items.is_empty() {
+        return fetched.map(Some);
+    }
+    match present(fetched) {
+        // The write then gets the same refusal, which the audit log records.
+        Err(failure) if failure.exit == Exit::NotPermitted => Ok(None),
+        found => found,
+    }
 }
 
 /// Gives a whole definition that names no safe variant the one that means off. A live flag without one stays so.
@@ -320,24 +334,9 @@ fn confirm_resets(session: &Session, write: &WriteArgs, reset: &[String]) -> Res
     })
 }
 
-/// Adds what a flag's first prerequisites need in order to take effect, unless the options name the default.
-fn gate_by_prerequisites(before: &v1::Flag, flag: &mut v1::Flag, mask: &mut Vec<String>) {
-    let mut after = before.clone();
-    for path in mask.iter() {
-        copy(&mut after, flag, path);
-    }
-
-    if mask.iter().all(|path| path != "default_variant")
-        && featureops_text::internal::review::gate_by_prerequisites(before, &mut after)
-    {
-        progress(
-            "note: users who fail a prerequisite get the default, so that is off now, and a last rule serves the others",
-        );
-        flag.rules = after.rules;
-        flag.default_variant = after.default_variant;
-        mask.retain(|path| path != "rules");
-        mask.extend(["rules", "default_variant"].map(str::to_owned));
-    }
+/// Whether the node has changed the default for a write that does not name it, so that the prerequisites take effect.
+fn is_gated(before: &v1::Flag, written: &v1::Flag) -> bool {
+    !written.prerequisites.is_empty() && written.default_variant != before.default_variant
 }
 
 /// The flag the options describe, and the fields they name.

@@ -2,6 +2,7 @@
 
 use featureops_proto::internal::flag::{FIELDS, copy};
 use featureops_proto::log::Draws;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Environment, Flag};
 use featureops_state::{State, draws};
 
@@ -20,8 +21,25 @@ impl Current {
     #[must_use]
     pub fn of(state: &State, environment: &str, key: &str) -> Self {
         Self {
-            flag: state.flag(environment, key),
             draws: state.draws(environment, key),
+            ..Self::without_draws(state, environment, key)
+        }
+    }
+
+    /// What one write of `wanted` is planned against. Only a split needs the draws, which can be larger than the flag.
+    #[must_use]
+    pub fn for_write(state: &State, environment: &str, key: &str, wanted: &Flag) -> Self {
+        let mut rules = wanted.rules.iter();
+        if rules.any(|rule| matches!(rule.serve, Some(Serve::Split(_)))) {
+            return Self::of(state, environment, key);
+        }
+        Self::without_draws(state, environment, key)
+    }
+
+    fn without_draws(state: &State, environment: &str, key: &str) -> Self {
+        Self {
+            flag: state.flag(environment, key),
+            draws: Draws::default(),
             environment: state.environment(environment),
             now_ms: state.log_time_ms(),
         }

@@ -2,6 +2,7 @@
 //!
 //! | Step | Where |
 //! |---|---|
+//! | Add the rules that a write leaves to the node, if it asks for them | [`unsaid`], before [`plan`] |
 //! | Merge the edit with what others have changed since it was read | [`merge`] |
 //! | Keep what "off" means | `off` |
 //! | Choose the attribute, the hash and the bucket order of each new split | `draws` |
@@ -16,6 +17,7 @@ mod off;
 pub mod parts;
 #[cfg(test)]
 mod tests;
+pub mod unsaid;
 
 use featureops_proto::ErrorCode;
 use featureops_proto::internal::flag::{differing, running_audience_rule};
@@ -101,8 +103,7 @@ impl Planned {
     /// # Errors
     /// Names the field that does not compile.
     pub fn checked(self, current: &Current) -> Result<Self, Status> {
-        featureops_evaluation::check(&self.write, &current.environment)
-            .map_err(refusal::uncompiled("flag"))?;
+        check(&self.write, current)?;
         Ok(self)
     }
 
@@ -134,11 +135,28 @@ pub fn plan(base: Base<'_>, wanted: Wanted<'_>, current: &Current) -> Result<Pla
     };
 
     let Merged { value, conflicts } = merged(read, wanted, current.flag.as_ref())?;
-    let planned = complete(value, read, wanted.paths, wanted.source, current)?;
+    let write = complete(value, read, wanted.paths, wanted.source, current)?;
     Ok(Planned {
         conflicts,
-        ..planned
+        ..with_prediction(write, wanted.source, current)
     })
+}
+
+/// The checked `write` of a [`plan`] from [`Base::Current`]. It saves predicting what the state machine stores.
+///
+/// # Errors
+/// Those of [`plan`] and of [`Planned::checked`].
+pub fn checked_write(wanted: Wanted<'_>, current: &Current) -> Result<Flag, Status> {
+    let flag = merged(None, wanted, current.flag.as_ref())?.value;
+    let write = complete(flag, None, wanted.paths, wanted.source, current)?;
+    check(&write, current)?;
+    Ok(write)
+}
+
+fn check(write: &Flag, current: &Current) -> Result<(), Status> {
+    featureops_evaluation::check(write, &current.environment)
+        .map_err(refusal::uncompiled("flag"))?;
+    Ok(())
 }
 
 /// Plans what a schedule has stored, whose base may hold only the rules. It leaves an archived flag for the schedule to refuse.
@@ -166,13 +184,9 @@ pub(crate) fn complete_scheduled(
     current: &Current,
 ) -> Result<Planned, Status> {
     let paths = named_paths(change.update_mask.as_ref());
-    complete(
-        merged,
-        change.base.as_ref(),
-        paths,
-        Source::Written,
-        current,
-    )
+    let read = change.base.as_ref();
+    let write = complete(merged, read, paths, Source::Written, current)?;
+    Ok(with_prediction(write, Source::Written, current))
 }
 
 /// A rule of a file, with its `buckets` moved as a node would move them after an edit of the split's percentages.
@@ -282,14 +296,18 @@ fn check_not_revived(held: &Flag) -> Result<(), Status> {
     )))
 }
 
-/// Gives a merged flag what its edit leaves unsaid.
+fn writes_rules(paths: Option<&[String]>) -> bool {
+    paths.is_none_or(|paths| paths.iter().any(|path| path == "rules"))
+}
+
+/// Makes the definition for the log entry of a merged flag, with its off variant and its draws.
 fn complete(
     mut flag: Flag,
     read: Option<&Flag>,
     paths: Option<&[String]>,
     source: Source<'_>,
     current: &Current,
-) -> Result<Planned, Status> {
+) -> Result<Flag, Status> {
     if let Some(held) = &current.flag {
         if is_authored(source) {
             off::keep(&mut flag, held, paths);
@@ -301,17 +319,20 @@ fn complete(
         Source::Written => definition::flag(flag),
         Source::File { .. } | Source::Copied | Source::Exact => definition::without_log(flag),
     };
-    if paths.is_none_or(|paths| paths.iter().any(|path| path == "rules")) {
+    if writes_rules(paths) {
         draws::choose(&mut write, read, source, current)?;
     }
+    Ok(write)
+}
 
+fn with_prediction(write: Flag, source: Source<'_>, current: &Current) -> Planned {
     // An invalid split is left for the write to name.
     let stored = predicted(&write, source, current).unwrap_or_else(|| write.clone());
-    Ok(Planned {
+    Planned {
         write,
         stored,
         conflicts: Vec::new(),
-    })
+    }
 }
 
 /// The rule for the users outside a running experiment's audience stands in for the default, so it follows a new one.

@@ -87,6 +87,10 @@ impl Cluster {
         let again = plan(Base::Current, whole(&planned.write), &current).unwrap();
         assert_eq!(again.stored, planned.stored, "planned twice: {flag:?}");
 
+        let of_handler = Current::for_write(&self.state, "p", "size", flag);
+        let write = checked_write(whole(flag), &of_handler).unwrap();
+        assert_eq!(write, planned.write);
+
         self.run(Command::SetFlag(log::SetFlag {
             flag: Some(planned.write),
             etag: String::new(),

@@ -1,7 +1,7 @@
 //! Merges a write with what others have changed since its author read the resource, and keeps the base of each write that waits.
 
 use featureops_core::definition;
-use featureops_core::plan::{self, Base, Current, Source, Wanted, named_paths};
+use featureops_core::plan::{self, Base, Current, Source, Wanted, named_paths, unsaid};
 use featureops_core::request::required;
 use featureops_core::targeting::timeline::Timeline;
 use featureops_proto::internal::flag::{FIELDS, Kind, copy, differing};
@@ -9,8 +9,8 @@ use featureops_proto::unix_ms;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{
-    AskStep, ChangeRequest, Flag, Principal, Schedule, ScheduledChange, SetFlagRequest,
-    SetSegmentRequest,
+    AskStep, ChangeRequest, CreateScheduleRequest, Flag, Principal, Schedule, ScheduledChange,
+    SetFlagRequest, SetSegmentRequest,
 };
 use featureops_state::State;
 use featureops_text::conflict::{self, Conflict, Sides};
@@ -18,6 +18,7 @@ use featureops_text::format::key_of;
 use prost_types::{FieldMask, Timestamp};
 use tonic::Status;
 
+use super::writes::flag_after;
 use crate::caller::Caller;
 
 pub(super) fn environment_of(name: &str) -> &str {
@@ -212,12 +213,46 @@ impl OnConflict {
     }
 }
 
-/// Turns a write that has a base into a plain write of the flag as it is now, and returns its conflicts.
+/// Adds to a write of the `held` flag what it asks the node to add. It then no longer asks, so that it can be stored.
+fn complete_write(set: &mut SetFlagRequest, held: Option<&Flag>) {
+    let keeps_audience = std::mem::take(&mut set.keep_experiment_audience);
+    let gates = std::mem::take(&mut set.gate_by_prerequisites);
+    let (Some(flag), Some(held)) = (&mut set.flag, held) else {
+        return;
+    };
+
+    let paths = named_paths(set.update_mask.as_ref());
+    let is_partial = paths.is_some();
+    if keeps_audience {
+        unsaid::keep_experiment_audience(flag, paths, held);
+    }
+    if gates
+        && is_partial
+        && let Some(mask) = &mut set.update_mask
+    {
+        unsaid::gate_by_prerequisites(flag, &mut mask.paths, held);
+    }
+}
+
+/// Adds to a new schedule what its request asks the node to add. The request then no longer asks, so that it can be stored.
+pub fn complete_schedule(state: &State, create: &mut CreateScheduleRequest) {
+    if std::mem::take(&mut create.keep_experiment_audience)
+        && let Some(schedule) = &mut create.schedule
+        && let Some(held) = state.flag(environment_of(&schedule.name), key_of(&schedule.flag))
+        && let Some(Action::Change(change)) = &mut schedule.action
+        && let Some(flag) = &mut change.flag
+    {
+        unsaid::keep_experiment_audience(flag, named_paths(change.update_mask.as_ref()), &held);
+    }
+}
+
+/// Turns a write that has a base, or asks for additions, into a plain write of the flag as it is now. Returns its conflicts.
 pub fn merge_flag(
     current: &Current,
     set: &mut SetFlagRequest,
     on_conflict: OnConflict,
 ) -> Result<Vec<Conflict>, Status> {
+    complete_write(set, current.flag.as_ref());
     let Some(base) = set.base.take() else {
         return Ok(Vec::new());
     };
@@ -282,7 +317,7 @@ const fn has_base(operation: &Operation) -> bool {
     }
 }
 
-/// Merges each write of a flag or a segment that has a base, and removes that base. Returns the conflicts.
+/// Makes plain writes of the operations that have a base, or ask for additions. Returns the conflicts.
 pub fn merge_writes(
     caller: &Caller,
     operations: &mut [AskStep],
@@ -296,15 +331,26 @@ pub fn merge_writes(
 
     let replica = &caller.host.replica;
     let mut conflicts = Vec::new();
-    for operation in operations.iter_mut().flat_map(|step| &mut step.request) {
-        match operation {
-            Operation::SetFlag(set) if set.base.is_some() => {
-                let name = &required(set.flag.as_ref(), "flag")?.name;
-                let current = replica.read(|state| current_of(state, name));
-                conflicts.extend(merge_flag(&current, set, on_conflict)?);
+    for place in 0..operations.len() {
+        let (earlier, rest) = operations.split_at_mut(place);
+        match rest.first_mut().and_then(|step| step.request.as_mut()) {
+            Some(Operation::SetFlag(set)) => {
+                let name = set.flag.as_ref().map(|flag| flag.name.clone());
+                let name = name.unwrap_or_default();
+                if set.keep_experiment_audience || set.gate_by_prerequisites {
+                    let held = replica.read(|state| flag_after(state, &name, earlier));
+                    complete_write(set, held.as_ref());
+                }
+                if set.base.is_some() {
+                    let current = replica.read(|state| current_of(state, &name));
+                    conflicts.extend(merge_flag(&current, set, on_conflict)?);
+                }
             }
-            Operation::SetSegment(set) => {
+            Some(Operation::SetSegment(set)) => {
                 conflicts.extend(replica.read(|state| merge_segment(state, set, on_conflict))?);
+            }
+            Some(Operation::CreateSchedule(create)) => {
+                replica.read(|state| complete_schedule(state, create));
             }
             _ => {}
         }

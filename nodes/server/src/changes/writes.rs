@@ -11,7 +11,8 @@ use featureops_proto::internal::operation::target;
 use featureops_proto::internal::targeting::highest_rule_number;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
-use featureops_proto::v1::{ChangeRequest, Flag, SetFlagRequest};
+use featureops_proto::v1::rule::Serve;
+use featureops_proto::v1::{AskStep, ChangeRequest, Flag, Rule, SetFlagRequest};
 use featureops_state::State;
 use featureops_text::format::key_of;
 use prost_types::Timestamp;
@@ -124,6 +125,35 @@ pub fn parts(state: &State, change: &ChangeRequest) -> Result<Vec<Part>, Status>
     Ok(parts)
 }
 
+/// The flag `name` as a request's `earlier` operations leave it. `None` if there is no such flag, if one of its writes fails,
+/// or if another kind of operation may change it.
+pub fn flag_after(state: &State, name: &str, earlier: &[AskStep]) -> Option<Flag> {
+    let mut redefined = Redefined::default();
+    let mut operations = Vec::new();
+    for operation in earlier.iter().flat_map(|step| &step.request) {
+        match written_flag(operation) {
+            Some(written) if written == name => operations.push(operation.clone()),
+            Some(_) => {}
+            None => redefined.add(state, operation),
+        }
+    }
+    if redefined.has(name) {
+        return None;
+    }
+
+    let mut current = current_of(state, name);
+    if !operations.is_empty() {
+        let writes = Writes {
+            name: name.to_owned(),
+            operations,
+            follow_step: false,
+        };
+        let result = writes.result(state, current.flag.as_ref()).ok()?;
+        current.advance(&result);
+    }
+    current.flag
+}
+
 /// What a `SetFlag` makes of the flag after the request's earlier steps. With an etag, its author has `read` the flag as it
 /// was before them, so only the differences from that are written. Where two of the author's writes conflict, the later wins.
 fn after_set(set: &SetFlagRequest, read: Option<&Flag>, current: &Current) -> Result<Flag, Status> {
@@ -158,6 +188,29 @@ fn stored(flag: &Flag, current: &Current) -> Result<Flag, Status> {
         source: Source::Written,
     };
     Ok(plan(Base::Current, wanted, current)?.stored)
+}
+
+/// The one write of a `result` is planned against the flag `before` all writes, and would get back another product's hash that
+/// an earlier one has dropped. So its splits say that they have none. `current` is the flag before the last write.
+fn keep_hashes_dropped(
+    result: &mut Flag,
+    before: &Current,
+    current: &Current,
+) -> Result<(), Status> {
+    let is_hashed =
+        |rule: &Rule| matches!(&rule.serve, Some(Serve::Split(split)) if split.hashing.is_some());
+    let in_order = stored(result, current)?.rules;
+    let at_once = stored(result, before)?.rules;
+
+    for (rule, (meant, other)) in result.rules.iter_mut().zip(in_order.iter().zip(&at_once)) {
+        if is_hashed(other)
+            && !is_hashed(meant)
+            && let Some(Serve::Split(split)) = &mut rule.serve
+        {
+            split.hashing = Some(Box::default());
+        }
+    }
+    Ok(())
 }
 
 impl Writes {
@@ -217,7 +270,12 @@ impl Writes {
                 }
             });
         }
-        Ok(definition::flag(written.unwrap_or_default()))
+
+        let mut result = definition::flag(written.unwrap_or_default());
+        if !between.is_empty() {
+            keep_hashes_dropped(&mut result, &current_of(state, &self.name), &current)?;
+        }
+        Ok(result)
     }
 
     /// The one write that takes the place of these. It gives the `held` flag their `result`. `read` is the flag as it is

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use featureops_api::rpc::flag_service_server::FlagService;
 use featureops_core::access::grant::{Grant, granted};
 use featureops_core::page::Page;
-use featureops_core::plan::{Base, Current, Source, Wanted, named_paths, plan};
+use featureops_core::plan::{Current, Source, Wanted, checked_write, named_paths};
 use featureops_core::refusal::Hinted as _;
 use featureops_core::request::{Reply, name, required};
 use featureops_core::sent::{Sent, sent};
@@ -189,7 +189,7 @@ pub(crate) fn set_command(
         paths: named_paths(request.update_mask.as_ref()),
         source: Source::Written,
     };
-    let planned = plan(Base::Current, wanted, current)?.checked(current)?;
+    let flag = checked_write(wanted, current)?;
 
     // A partial write depends on the fields that it omits, so it applies only to the version it was merged with.
     let etag = match &current.flag {
@@ -197,7 +197,7 @@ pub(crate) fn set_command(
         _ => request.etag,
     };
     Ok(log::SetFlag {
-        flag: Some(planned.write),
+        flag: Some(flag),
         etag,
     })
 }
@@ -223,7 +223,7 @@ impl Flags {
         let current = self
             .0
             .replica
-            .read(|state| Current::of(state, name.environment, name.id));
+            .read(|state| Current::for_write(state, name.environment, name.id, flag));
 
         let command = entry::Command::SetFlag(set_command(request, &current)?);
         Ok((command, compiled_against(&current.environment)))

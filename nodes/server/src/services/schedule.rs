@@ -55,7 +55,11 @@ fn add_reasons(schedules: &mut [Schedule], state: &State, environment: &str) {
 #[tonic::async_trait]
 impl ScheduleService for Schedules {
     async fn create_schedule(&self, request: Request<CreateScheduleRequest>) -> Reply<Schedule> {
-        let (from, request) = sent(request);
+        let (from, mut request) = sent(request);
+        self.0
+            .replica
+            .read(|state| crate::changes::merges::complete_schedule(state, &mut request));
+
         let mut schedule = required(request.schedule, "schedule")?;
         let environment = name(&schedule.name, Collection::Schedules, "schedule.name")?
             .environment

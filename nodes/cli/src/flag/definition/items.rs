@@ -1,7 +1,8 @@
 //! The options that change one item of a flag's lists, and the note that names what another option replaces.
 
 use clap::{Args, ValueEnum as _};
-use featureops_proto::internal::flag::{FIELDS, differing, is_audience_rule};
+use featureops_core::plan::unsaid::audience_rules;
+use featureops_proto::internal::flag::{FIELDS, differing};
 use featureops_proto::v1::{Flag, Rule};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::render;
@@ -134,18 +135,12 @@ fn with_file_read(text: &str) -> Result<String, Failure> {
     }
 }
 
-/// Keeps the rule that limits a running experiment to its audience, which the author of new rules did not write.
-pub fn keep_audience(before: &Flag, flag: &mut Flag) {
-    let is_audience = |rule: &&Rule| is_audience_rule(before, &rule.id);
-    if before.allocation.is_none() || !flag.targeting.is_empty() {
-        return;
-    }
-    for audience in before.rules.iter().filter(is_audience) {
-        let is_replaced = |rule: &Rule| rule.id == audience.id || is_same_audience(rule, audience);
-        if !flag.rules.iter().any(is_replaced) {
-            flag.rules.push(audience.clone());
-        }
-    }
+/// What the options that describe `written` replace of a flag. The node keeps a running experiment's audience.
+pub fn replaceable(before: &Flag, written: &Flag) -> Flag {
+    let kept = audience_rules(written, before);
+    let mut replaced = before.clone();
+    replaced.rules.retain(|rule| !kept.contains(rule));
+    replaced
 }
 
 /// The items of a list that `after` no longer has, and what changes only one item of that list.

@@ -243,6 +243,62 @@ fn a_write_builds_on_the_steps_before_it() {
 }
 
 #[test]
+fn a_first_prerequisite_gates_a_flag_that_its_request_turns_on() {
+    play(|operator| {
+        operator.run_all(&[
+            CART,
+            "flag create wallet",
+            &format!("{SUBMIT} -- flag on cart + flag set cart --update --prerequisite wallet=on"),
+        ]);
+        assert!(users_with_cart(operator, 3).is_empty());
+
+        operator.run("flag on wallet");
+        assert_eq!(users_with_cart(operator, 3).len(), 60);
+    });
+}
+
+#[test]
+fn requested_rules_keep_the_audience_of_an_experiment_through_a_refresh() {
+    play(|operator| {
+        operator.run_all(&[
+            CART,
+            "experiment run cart --metric buy --for 'seats = 1'",
+            &format!("--yes {REQUEST} flag set cart --update --rule 'seats = 3 -> on'"),
+            "flag force cart --unit user-7 --variant on --yes",
+            "--yes change refresh c",
+        ]);
+
+        // A node of an earlier release would drop the field from the stored request.
+        let stored = &operator.json("change show c")["operations"][0]["setFlag"];
+        assert_eq!(stored["keepExperimentAudience"], false);
+
+        let etag = &operator.json("change show c")["etag"];
+        operator.run(&format!("--yes {APPROVE} --etag {etag}"));
+        assert_eq!(users_with_cart(operator, 2), [7]);
+        assert_eq!(users_with_cart(operator, 3).len(), 60);
+    });
+}
+
+#[test]
+fn a_later_write_of_a_request_does_not_bring_a_dropped_hash_back() {
+    play(|operator| {
+        let update = "flag set cart --update";
+        let split = "all: always -> split on=30%,off=70%";
+        let hashed = format!(r#"--yes {update} --rule '{split} hashed unleash "cart"'"#);
+        let drop_hash = format!("{update} --rule '{split} hashed featureops'");
+        operator.run_all(&[CART, &hashed, &format!("--yes {drop_hash}")]);
+        let expected = users_with_cart(operator, 3);
+
+        operator.run(&hashed);
+        assert_ne!(users_with_cart(operator, 3), expected);
+        operator.run(&format!(
+            "--yes {SUBMIT} -- {drop_hash} + {update} --owner billing"
+        ));
+        assert_eq!(users_with_cart(operator, 3), expected);
+    });
+}
+
+#[test]
 fn an_end_never_takes_back_a_lasting_write_of_its_request() {
     play(|operator| {
         operator.run(CART);
