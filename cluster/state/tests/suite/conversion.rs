@@ -2,7 +2,7 @@
 
 use featureops_evaluation::{Context, Snapshot, compile, evaluate};
 use featureops_proto::internal::flag::{
-    clear_clocks, clear_maps, definition, plain_condition, running_audience_rule, serving,
+    clear_clocks, clear_maps, definition, plain_condition, ramp_of, running_audience_rule, serving,
 };
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::condition::Operator;
@@ -57,7 +57,12 @@ fn edited_part(flag: &Flag) -> Flag {
     part
 }
 
-/// Asserts that the raise has changed no definition, etag or pin, and no user's variant.
+/// The raise rewrites a ramp that a hold had paused or postponed, so that it has a clock.
+pub fn has_ramp(flag: &Flag) -> bool {
+    flag.rules.iter().any(|rule| ramp_of(rule).is_some())
+}
+
+/// Asserts that the raise has changed no user's variant, and no definition, etag or pin but those of waiting ramps.
 pub fn assert_serves_alike(before: &State, after: &State, name: &str) {
     let now_ms = before.log_time_ms();
     for environment in before.environments_after("", usize::MAX) {
@@ -71,8 +76,10 @@ pub fn assert_serves_alike(before: &State, after: &State, name: &str) {
         });
 
         for (old, new) in old_flags.iter().zip(&new_flags) {
-            assert_eq!(edited_part(old), edited_part(new), "{name}");
-            assert_eq!(before.pin(&old.name), after.pin(&new.name), "{name}");
+            if !has_ramp(new) || old.flag_version == new.flag_version {
+                assert_eq!(edited_part(old), edited_part(new), "{name}");
+                assert_eq!(before.pin(&old.name), after.pin(&new.name), "{name}");
+            }
 
             // Nodes and relays evaluate nothing but these messages.
             if old == new && !featureops_testkit::long() {

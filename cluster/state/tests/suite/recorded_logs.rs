@@ -11,7 +11,7 @@ use featureops_state::{FEATURE_LEVEL, ROLLING_LEVEL, State};
 use flate2::read::GzDecoder;
 use prost::Message as _;
 
-use crate::conversion::{assert_next_shares_alike, assert_serves_alike, copy_of};
+use crate::conversion::{assert_next_shares_alike, assert_serves_alike, copy_of, has_ramp};
 use crate::driver::{done, system};
 
 /// A digest is compared after each of this many parts of a log.
@@ -78,15 +78,22 @@ fn raise(state: &mut State) {
     assert!(done(reply.unwrap()).took_effect);
 }
 
-/// The flags' records, without what the raise converts.
+/// The flags' records, without what the raise converts. Flags with ramps are compared by their users' variants.
 fn flags(state: &State) -> Vec<log::FlagRecord> {
     let environments = state.environments_after("", usize::MAX);
     let records = environments
         .iter()
         .flat_map(|id| state.environment_flags(id));
+    let has_no_ramp = |record: &&log::FlagRecord| {
+        let mut progress = record.guard.iter();
+        !record.definition.iter().any(has_ramp)
+            && progress.all(|progress| progress.paused_ramps.is_empty())
+    };
     records
+        .filter(has_no_ramp)
         .map(|record| log::FlagRecord {
             rollout: None,
+            stage_clock: None,
             earlier_splits: Vec::new(),
             draws: None,
             audience_rules: BTreeMap::new(),
