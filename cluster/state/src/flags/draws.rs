@@ -582,6 +582,14 @@ impl State {
 
         let mut changed = None;
         self.read_draws(flag, |present, stored| {
+            // The draws can be larger than the flag, and `record` leaves them as they are after such a write.
+            if present.default_variant == new.default_variant
+                && present.rules == new.rules
+                && !stored.draws.iter().any(|draw| is_superseded(draw, present))
+            {
+                return;
+            }
+
             let mut draws = stored.clone();
             record(&mut draws, present, new, self.log_time_ms());
             changed = (draws != *stored).then_some(draws);
