@@ -377,8 +377,10 @@ fn rules_of(driver: &Driver) -> Vec<Rule> {
 fn divide_both_wider_audiences(edits: &[Edit]) -> bool {
     let divide = |wider: usize| {
         edits.iter().any(|edit| match edit {
-            Edit::Rule(_, Serving::Variant(_) | Serving::NoRule) => false,
-            Edit::Rule(place, _) => *place == wider,
+            Edit::Rule(
+                place,
+                Serving::Share { .. } | Serving::ThreeWays { .. } | Serving::Ramp,
+            ) => *place == wider,
             _ => false,
         })
     };

@@ -261,8 +261,12 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
         && before
             .as_ref()
             .is_some_and(|stored| stored.variants.keys().any(is_dropped));
+
+    // The node can then tell an attribute that was removed from the copy from one that was never named.
+    let copied = live.filter(|live| guarded && live.etag == etag);
     let request = v1::SetFlagRequest {
         flag: Some(flag),
+        base: copied.map(featureops_proto::internal::flag::definition),
         update_mask: args
             .update
             .then_some(prost_types::FieldMask { paths: mask }),

@@ -23,25 +23,23 @@ use super::{Current, Source};
 use crate::refusal::{self, Hinted as _};
 use crate::targeting::share::is_partial;
 
-/// Completes the new splits of `flag` from the draws of their audiences. `read` is the flag as the edit's author read it.
+/// Completes the new splits of `flag` from the draws of their audiences.
 ///
 /// # Errors
 /// A split names no attribute and no hash, and could go on from several draws.
-pub(crate) fn choose(
-    flag: &mut Flag,
-    read: Option<&Flag>,
-    source: Source<'_>,
-    current: &Current,
-) -> Result<(), Status> {
+pub(crate) fn choose(flag: &mut Flag, source: Source<'_>, current: &Current) -> Result<(), Status> {
     let Some(present) = &current.flag else {
         return Ok(());
     };
-    let mut read = read;
+
+    // The flag that the author has edited. Only its attributes can have been removed on purpose.
+    let mut original = None;
     match source {
         Source::Exact => return Ok(()),
         Source::Written => {}
+        Source::Edited { read } => original = Some(read),
         Source::File { said } => {
-            read = read.or(said);
+            original = said.or(Some(present));
             take_live_ids(&mut flag.rules, present);
         }
         Source::Copied => keep_seeds(&mut flag.rules, present),
@@ -50,7 +48,12 @@ pub(crate) fn choose(
         return Ok(());
     }
 
+    // The first run of a command may have given its splits other numbers, which the second one keeps.
+    if matches!(source, Source::Written) && has_present_shares(&flag.rules, present) {
+        take_live_ids(&mut flag.rules, present);
+    }
     align_ids(&mut flag.rules, present);
+
     let wanted = flag.rules.clone();
     let all = draws::with_present(&current.draws, present, current.now_ms);
     let mut fresh = Vec::new();
@@ -66,7 +69,8 @@ pub(crate) fn choose(
             Match::New | Match::Several(_) => None,
         };
 
-        let was_by_attribute = draws::rewritten(read.unwrap_or(present), &wanted, rule, covers)
+        let was_by_attribute = original
+            .and_then(|read| draws::rewritten(read, &wanted, rule, covers))
             .and_then(split_of)
             .is_some_and(|old| !old.attribute.is_empty());
         if let (Some(Serve::Split(split)), Some(draw)) = (&mut rule.serve, draw) {
@@ -135,7 +139,19 @@ fn is_new_split(rule: &Rule, present: &Flag) -> bool {
     })
 }
 
-/// Gives a file's rules the present ids, if they are for the same audiences in the same order. A file numbers them by their place.
+/// Whether each rule serves the same shares as the present rule at its place.
+fn has_present_shares(rules: &[Rule], present: &Flag) -> bool {
+    let mut pairs = rules.iter().zip(&present.rules);
+    pairs.all(|(new, old)| match (split_of(new), split_of(old)) {
+        (Some(one), Some(other)) => {
+            let mut shares = one.variants.iter();
+            shares.all(|share| other.variants.contains(share))
+        }
+        _ => new.serve == old.serve,
+    })
+}
+
+/// Gives rules that are numbered by their place the present ids, if they are for the same audiences in the same order.
 fn take_live_ids(rules: &mut [Rule], present: &Flag) {
     let is_same = |(new, old): (&Rule, &Rule)| {
         new.conditions == old.conditions
@@ -236,8 +252,13 @@ fn inherit(split: &mut Split, draw: &Draw, present: &Flag, was_by_attribute: boo
     let takes_hash = names_nothing(split) && last.hashing.is_some();
     if takes_hash {
         split.hashing.clone_from(&last.hashing);
-    } else if names_nothing(split) && !was_by_attribute {
-        split.attribute.clone_from(&last.attribute);
+    } else if names_nothing(split) && !last.attribute.is_empty() {
+        if was_by_attribute {
+            // A write is planned again when it is submitted or due, so it must say that it names no attribute.
+            split.hashing = Some(Box::default());
+        } else {
+            split.attribute.clone_from(&last.attribute);
+        }
     }
 
     // A file's buckets apply unless a present split has those users.

@@ -47,8 +47,11 @@ pub enum Base<'a> {
 /// Where a definition comes from, which decides how its splits choose their users.
 #[derive(Clone, Copy)]
 pub enum Source<'a> {
-    /// A command, a form or a call. A split takes what it does not name from its audience's draw.
+    /// A command or a call. A split takes what it does not name from its audience's draw.
     Written,
+    /// A form, or a copy of the flag that its author has `read`. It differs from [`Self::Written`] only in that a split whose
+    /// attribute the author has removed divides single users.
+    Edited { read: &'a Flag },
     /// A flags file, which may also give a split's buckets. `said` is the flag as the file had it when it was last applied.
     File { said: Option<&'a Flag> },
     /// Another environment. A split keeps this environment's hash and order, if its audience has a draw on the same attribute.
@@ -135,7 +138,7 @@ pub fn plan(base: Base<'_>, wanted: Wanted<'_>, current: &Current) -> Result<Pla
     };
 
     let Merged { value, conflicts } = merged(read, wanted, current.flag.as_ref())?;
-    let write = complete(value, read, wanted.paths, wanted.source, current)?;
+    let write = complete(value, wanted.paths, wanted.source, current)?;
     Ok(Planned {
         conflicts,
         ..with_prediction(write, wanted.source, current)
@@ -148,7 +151,7 @@ pub fn plan(base: Base<'_>, wanted: Wanted<'_>, current: &Current) -> Result<Pla
 /// Those of [`plan`] and of [`Planned::checked`].
 pub fn checked_write(wanted: Wanted<'_>, current: &Current) -> Result<Flag, Status> {
     let flag = merged(None, wanted, current.flag.as_ref())?.value;
-    let write = complete(flag, None, wanted.paths, wanted.source, current)?;
+    let write = complete(flag, wanted.paths, wanted.source, current)?;
     check(&write, current)?;
     Ok(write)
 }
@@ -184,8 +187,7 @@ pub(crate) fn complete_scheduled(
     current: &Current,
 ) -> Result<Planned, Status> {
     let paths = named_paths(change.update_mask.as_ref());
-    let read = change.base.as_ref();
-    let write = complete(merged, read, paths, Source::Written, current)?;
+    let write = complete(merged, paths, Source::Written, current)?;
     Ok(with_prediction(write, Source::Written, current))
 }
 
@@ -276,7 +278,7 @@ fn merged(
 
 /// Whether someone wrote the definition for this flag. One from elsewhere brings its own meaning of "off".
 const fn is_authored(source: Source<'_>) -> bool {
-    matches!(source, Source::Written | Source::File { .. })
+    !matches!(source, Source::Copied | Source::Exact)
 }
 
 /// Any write brings an archived flag back. An edit of it would also serve rules and overrides that the edit does not name.
@@ -303,7 +305,6 @@ fn writes_rules(paths: Option<&[String]>) -> bool {
 /// Makes the definition for the log entry of a merged flag, with its off variant and its draws.
 fn complete(
     mut flag: Flag,
-    read: Option<&Flag>,
     paths: Option<&[String]>,
     source: Source<'_>,
     current: &Current,
@@ -316,11 +317,11 @@ fn complete(
     }
 
     let mut write = match source {
-        Source::Written => definition::flag(flag),
+        Source::Written | Source::Edited { .. } => definition::flag(flag),
         Source::File { .. } | Source::Copied | Source::Exact => definition::without_log(flag),
     };
     if writes_rules(paths) {
-        draws::choose(&mut write, read, source, current)?;
+        draws::choose(&mut write, source, current)?;
     }
     Ok(write)
 }

@@ -175,6 +175,46 @@ fn a_plan_predicts_what_is_stored_after_any_two_edits() {
 }
 
 #[test]
+fn repeating_a_write_changes_nothing() {
+    for first in RULES {
+        for second in RULES {
+            let mut cluster = Cluster::new();
+            for rules in [first, "always -> large", second, RULES[6], first] {
+                cluster.write(&sizes(rules));
+                let stored = definition::without_log(cluster.flag());
+                cluster.write(&sizes(rules));
+                let again = definition::without_log(cluster.flag());
+                assert_eq!(again, stored, "{rules} among {first} and {second}");
+            }
+        }
+    }
+}
+
+#[test]
+fn an_attribute_that_its_reader_has_removed_stays_away_when_the_write_is_planned_again() {
+    let mut cluster = Cluster::new();
+    cluster.write(&sizes(RULES[2]));
+    let read = cluster.flag();
+    let edited = sizes("always -> sticky large=65%,small=35%");
+
+    for (source, expected) in [
+        (Source::Written, "account"),
+        (Source::Edited { read: &read }, ""),
+    ] {
+        let wanted = Wanted {
+            source,
+            ..whole(&edited)
+        };
+        let planned = plan(Base::Read(&read), wanted, &cluster.current()).unwrap();
+        cluster.write(&planned.write);
+
+        let stored = cluster.flag();
+        let split = draws::split_of(&stored.rules[0]).unwrap();
+        assert_eq!(split.attribute, expected);
+    }
+}
+
+#[test]
 fn writing_a_stored_flag_again_changes_nothing() {
     let mut cluster = Cluster::new();
     for rules in RULES {

@@ -259,7 +259,7 @@ pub fn merge_flag(
     let wanted = Wanted {
         flag: required(set.flag.as_ref(), "flag")?,
         paths: named_paths(set.update_mask.as_ref()),
-        source: Source::Written,
+        source: Source::Edited { read: &base },
     };
     let planned = plan::plan(Base::Read(&base), wanted, current)?;
     let Some(held) = &current.flag else {

@@ -203,11 +203,12 @@ fn an_attribute_goes_only_if_its_author_has_read_it_and_removed_it() {
         let before = crowd(&ada);
 
         // These commands read the flag, but their author has not.
-        let rule = "--rule 'all: always -> sticky on=40%,off=60%'";
-        ada.run(&format!("flag set f --update {rule} --add-tag web"));
-        ada.run(&format!("schedule create f --at +1h {rule}"));
-        story.skip(2 * HOUR);
+        ada.run("flag set f --update --rule 'all: always -> sticky on=40%,off=60%' --add-tag web");
         assert_eq!(crowd(&ada), before);
+        ada.run("schedule create f --at +1h --rule 'all: always -> sticky on=70%,off=30%'");
+        story.skip(4 * HOUR);
+        assert_grew(&before, &crowd(&ada));
+        assert!(is_by_account(&crowd(&ada)));
 
         let mut copy = ada.json("flag get f");
         copy["rules"][0]["split"]["attribute"] = "".into();
