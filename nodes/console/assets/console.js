@@ -17,6 +17,7 @@
   const WAITING_POLL_MS = 2_000;
   const CHECK_DELAY_MS = 250;
   const JUMP_DELAY_MS = 120;
+  const DOUBLE_CLICK_MS = 1_000;
   const FILE_BYTES_MAX = 5 << 20;
   // 100% in basis points.
   const WHOLE = 10_000;
@@ -40,6 +41,8 @@
   const parts = new WeakMap();
   /** Forms with input that the user has not saved. @type {Set<Element>} */
   const edited = new Set();
+  /** When each form was last sent. @type {WeakMap<HTMLFormElement, number>} */
+  const sendTimes = new WeakMap();
   /** The `data-share` of each share that the user has set. It outlasts drawing the form again. @type {Set<string | undefined>} */
   const typedShares = new Set();
 
@@ -471,6 +474,13 @@
     form.appendChild(Object.assign(document.createElement("p"), alert)).focus();
   }
 
+  /** A second request would replace the first one's answer, which may be a secret that is shown once. @param {HTMLFormElement} form @param {Event} event */
+  function ignoreDoubleClick(form, event) {
+    if (form.getAttribute("method") !== "post") return;
+    if (event.timeStamp - (sendTimes.get(form) ?? -Infinity) < DOUBLE_CLICK_MS) event.preventDefault();
+    else sendTimes.set(form, event.timeStamp);
+  }
+
   /** @param {HTMLElement} main @param {HTMLElement} indicator */
   function followChanges(main, indicator) {
     /** @type {EventSource | undefined} */
@@ -583,7 +593,8 @@
   });
   addEventListener("submit", (event) => {
     const form = event.target;
-    if (!(form instanceof HTMLFormElement) || !form.matches(".editor *, [data-sheet]")) return;
+    if (!(form instanceof HTMLFormElement)) return;
+    if (!form.matches(".editor *, [data-sheet]")) return ignoreDoubleClick(form, event);
     event.preventDefault();
     if (form.matches("[data-sheet]")) openSheet(`${form.getAttribute("action")}?${bodyOf(form, event.submitter)}`);
     else if (!form.ariaBusy) submitInPlace(form, event.submitter);

@@ -4,6 +4,8 @@
 
 use std::fmt::Debug;
 
+use featureops_proto::v1::principal::Kind;
+use featureops_proto::v1::{Flag, FlagVersionRecord, ListFlagVersionsRequest, Principal};
 use maud::{Html, html};
 use tonic::{Code, Status};
 
@@ -17,6 +19,12 @@ use crate::ui::{self, hidden};
 pub const FIELD: &str = "etag";
 /// The field that tells the forms of one page apart.
 const SUBJECT: &str = "etag_of";
+/// The field with the version of the flag that a review was made of.
+const REVIEWED_VERSION: &str = "reviewed_version";
+/// How many of a flag's newest versions are searched for the reviewed one.
+const RECENT_VERSIONS: i32 = 20;
+
+pub const GUARDRAILS_CHANGED: &str = "The guardrails of this flag have changed";
 
 /// A version for something that has no etag, or whose etag also changes for reasons that do not concern the form.
 pub fn version(parts: &impl Debug) -> String {
@@ -32,6 +40,16 @@ fn sentence(news: &str) -> String {
     format!("{FIELD}: {news} since you opened the page. Nothing was saved.")
 }
 
+/// Lets the review of a flag's edit outlast what automation does to that flag. See [`Context::has_only_automation_acted`].
+pub fn reviewed_version_field(flag: &Flag) -> Html {
+    hidden(REVIEWED_VERSION, &flag.flag_version.to_string())
+}
+
+/// Whether the node has acted by itself, and not for a person or an agent.
+pub fn is_automation(principal: Option<&Principal>) -> bool {
+    principal.is_some_and(|principal| principal.kind() == Kind::System)
+}
+
 /// Whether the API has refused a write because of its etag.
 pub fn is_etag_mismatch(status: &Status) -> bool {
     status.code() == Code::Aborted && Problem::of(status).field == FIELD
@@ -44,7 +62,7 @@ pub fn in_plain_words(cx: &Context, status: &Status) -> Status {
     }
 
     let news = match (cx.segment(0), cx.segment(2)) {
-        ("flags", "guardrails") => "The guardrails of this flag have changed",
+        ("flags", "guardrails") => GUARDRAILS_CHANGED,
         ("flags", _) => "This flag has changed",
         ("segments", _) => "This segment has changed",
         ("metrics", _) => "This metric has changed",
@@ -91,6 +109,27 @@ impl Context {
     /// Whether the form has read this version. One that names no version makes no claim.
     pub fn has_read(&self, version: &str) -> bool {
         self.form.get(FIELD).is_none_or(|read| read == version)
+    }
+
+    /// Whether nothing but automation, such as a rollout's stage, has changed the page's flag since the form's review.
+    pub async fn has_only_automation_acted(&self) -> Result<bool> {
+        let Ok(reviewed) = self.form.raw(REVIEWED_VERSION).parse::<u64>() else {
+            return Ok(false);
+        };
+        let request = ListFlagVersionsRequest {
+            name: self.resource(),
+            page_size: RECENT_VERSIONS,
+            ..Default::default()
+        };
+        let versions = self.read(request).await?.versions;
+
+        let is_automatic = |version: &FlagVersionRecord| {
+            is_automation(version.principal.as_ref()) && version.schedule.is_empty()
+        };
+        Ok(versions
+            .iter()
+            .find(|version| version.flag_version <= reviewed || !is_automatic(version))
+            .is_some_and(|version| version.flag_version <= reviewed))
     }
 
     /// Refuses a form that has read another version. `news` is as for [`refusal`].

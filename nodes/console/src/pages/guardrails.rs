@@ -57,6 +57,7 @@ pub async fn of_flag(cx: &Context) -> Result<Html> {
                 (cx.confirm("remove", "Remove", "quiet", html! {
                     (hidden("etag", &guard.etag))
                     (hidden("index", &index.to_string()))
+                    (hidden("removed", &rule.metric))
                     p { (rule_name(cx, rule)) " will no longer protect this flag." }
                 }))
             }
@@ -133,7 +134,15 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         ..stored
     };
 
-    let etag = cx.form.get("etag").unwrap_or(&guard.etag).to_owned();
+    // A second click finds that its guardrail is gone.
+    if let Some(metric) = cx.form.get("removed")
+        && guard.rules.iter().all(|rule| rule.metric != metric)
+    {
+        return cx.done("Guardrails saved");
+    }
+    cx.check_read(&guard.etag, outdated::GUARDRAILS_CHANGED)?;
+
+    let etag = guard.etag.clone();
     match (cx.action(), cx.form.raw("index").parse::<usize>()) {
         ("add", _) => guard.rules.push(v1::GuardRule {
             metric: cx.form.text("metric"),

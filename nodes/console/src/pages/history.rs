@@ -64,6 +64,7 @@ fn addition(cx: &Context, sample: &v1::ContextSample) -> Html {
         @if !wanted.is_empty() {
             (card(&format!("Add {names} to the sample"), cx.post(html! {
                 (hidden("add", &wanted.join(",")))
+                (hidden(outdated::FIELD, &excluded_among(&wanted, sample)))
                 p {
                     "Each node then keeps " (names)
                     " for a sample of users, and reviews can estimate whom a rule reaches. Users join the sample on their next visit."
@@ -82,6 +83,13 @@ fn addition(cx: &Context, sample: &v1::ContextSample) -> Html {
     }
 }
 
+/// Those of the wanted attributes that the sample never keeps. Adding one ends that.
+fn excluded_among(wanted: &[String], sample: &v1::ContextSample) -> String {
+    let mut excluded = wanted.to_vec();
+    excluded.retain(|name| sample.excluded_attributes.contains(name));
+    excluded.join(" and ")
+}
+
 async fn add_attributes(cx: &Context) -> Result<Outcome> {
     let mut stored = cx
         .read(v1::GetContextSampleRequest {
@@ -89,6 +97,12 @@ async fn add_attributes(cx: &Context) -> Result<Outcome> {
         })
         .await?;
     let wanted = cx.form.list("add");
+    let excluded = excluded_among(&wanted, &stored);
+    if !excluded.is_empty() {
+        let news = format!("Someone has excluded {excluded} from the sample");
+        cx.check_read(&excluded, &news)?;
+    }
+
     stored.attributes.retain(|name| !wanted.contains(name));
     stored
         .excluded_attributes

@@ -196,7 +196,8 @@ pub async fn resolve(cx: &Context) -> Result<Outcome> {
     let name = cx.resource();
     let incident = cx.read(v1::GetIncidentRequest { name }).await?;
     let resolution = cx.form.text("resolution");
-    if resolution != incident.resolution {
+    let is_automatic = outdated::is_automation(incident.resolved_by.as_ref());
+    if resolution != incident.resolution && !is_automatic {
         let present = outdated::version(&incident.resolution);
         cx.check_read(&present, "Someone has resolved this incident")?;
     }

@@ -103,6 +103,11 @@ pub async fn show(cx: &Context) -> Result<Page> {
 }
 
 pub async fn act(cx: &Context) -> Result<Outcome> {
+    let notice = "Holdout saved";
+    if let Some(done) = change::after_first_click(cx, &cx.path, notice).await? {
+        return Ok(done);
+    }
+
     let (layers, holdouts) = all(cx).await?;
     let id = cx.form.text("id");
     let etag = cx.form.text("etag");
@@ -185,14 +190,13 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         _ => return unknown_action(),
     };
 
-    change::one(
-        cx,
-        Operation::SetHoldout(v1::SetHoldoutRequest {
-            holdout: Some(holdout),
-            etag,
-            ..Default::default()
-        }),
-        "Holdout saved",
-    )
-    .await
+    let set = Operation::SetHoldout(v1::SetHoldoutRequest {
+        holdout: Some(holdout),
+        etag,
+        ..Default::default()
+    });
+    change::Change::new(cx, [set])?
+        .named_after_form(cx)
+        .submit(cx, &cx.path, notice)
+        .await
 }

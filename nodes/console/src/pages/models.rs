@@ -124,22 +124,34 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             )
             .await
         }
-        "rollback" => {
-            let models = cx.read(v1::ListModelsRequest {}).await?.models;
-            if let Some(model) = models.iter().find(|model| model.name == name) {
-                let serving = model.serving_version.to_string();
-                cx.check_read(&serving, "The version that serves has changed")?;
-            }
-
-            cx.save(
-                v1::RollbackModelRequest {
-                    name,
-                    ..Default::default()
-                },
-                "Model rolled back",
-            )
-            .await
-        }
+        "rollback" => roll_back(cx, name).await,
         _ => unknown_action(),
     }
+}
+
+/// Returns to the version before the one that the page showed, also if a training has finished since.
+async fn roll_back(cx: &Context, name: String) -> Result<Outcome> {
+    let models = cx.read(v1::ListModelsRequest {}).await?.models;
+    let model = models
+        .into_iter()
+        .find(|model| model.name == name)
+        .unwrap_or_default();
+    let to_version = model
+        .versions
+        .iter()
+        .find(|kept| kept.version.to_string() == cx.form.raw(outdated::FIELD))
+        .map(|shown| shown.replaced_version);
+
+    // Someone may have rolled back further.
+    if to_version.is_none_or(|earlier| earlier > model.serving_version) {
+        let serving = model.serving_version.to_string();
+        cx.check_read(&serving, "The version that serves has changed")?;
+    }
+
+    let request = v1::RollbackModelRequest {
+        name,
+        to_version,
+        ..Default::default()
+    };
+    cx.save(request, "Model rolled back").await
 }

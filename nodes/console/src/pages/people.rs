@@ -292,8 +292,31 @@ fn link_dialog(cx: &Context, person: &v1::Token, is_caller: bool) -> Html {
             ),
         ),
     };
-    let content = html! { (hidden("person", &person.name)) p { (effect) } };
+    let content = html! {
+        (hidden("person", &person.name))
+        (hidden(outdated::FIELD, &sign_in_version(person)))
+        p { (effect) }
+    };
     cx.confirm("link", label, "", content)
+}
+
+/// What a new link ends: a password, or an earlier link.
+fn sign_in_version(person: &v1::Token) -> String {
+    let account = person.account.as_ref();
+    let has_password = account.is_some_and(|account| account.has_password);
+    let link = account.and_then(|account| account.invitation_expire_time);
+    outdated::version(&(has_password, link))
+}
+
+async fn new_link(cx: &Context, person: v1::Token) -> Result<Outcome> {
+    let name = person.name.clone();
+    let stored = cx.read(v1::GetTokenRequest { name }).await?;
+    let news = format!(
+        "The link or the password of {} has changed",
+        name_of(&stored)
+    );
+    cx.check_read(&sign_in_version(&stored), &news)?;
+    invite(cx, person).await
 }
 
 fn withdraw_dialog(cx: &Context, person: &v1::Token) -> Html {
@@ -318,7 +341,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             };
             invite(cx, token).await
         }
-        "link" => invite(cx, existing).await,
+        "link" => Box::pin(new_link(cx, existing)).await,
         "withdraw" => {
             let request = v1::InvitePersonRequest {
                 token: Some(existing),

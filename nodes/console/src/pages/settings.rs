@@ -121,7 +121,8 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
         return cx.save(request, "Settings saved").await;
     }
 
-    let mut oversight = oversight(cx).await?;
+    let stored = oversight(cx).await?;
+    let mut oversight = stored.clone();
     let etag = cx.form.get("etag").unwrap_or(&oversight.etag).to_owned();
     match cx.action() {
         "limits" => {
@@ -154,6 +155,11 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             oversight.freezes.retain(|freeze| *freeze != removed);
         }
         _ => return unknown_action(),
+    }
+
+    // A second click finds the limits that the first one has set.
+    if oversight == stored && !cx.has_read(&stored.etag) {
+        return cx.done("Settings saved");
     }
 
     let request = v1::SetOversightRequest {

@@ -380,11 +380,14 @@ pub async fn update(cx: &Context, chosen: Option<Vec<ScopedRole>>, done: &str) -
         })
         .await?;
 
-    cx.check_read(&rights_text(&before), "Someone has changed these roles")?;
-
     let given = roles::replacing(&before, &new_roles);
     let token =
         roles::token_with(&given, &cx.form.list("scope")).map_err(Status::invalid_argument)?;
+    let present = rights_text(&before);
+    if rights_text(&token) != present {
+        cx.check_read(&present, "Someone has changed these roles")?;
+    }
+
     let request = v1::UpdateTokenRequest {
         token: Some(v1::Token {
             name: before.name,

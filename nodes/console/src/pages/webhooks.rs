@@ -4,6 +4,9 @@ use v1::webhook::Format;
 
 use crate::pages::prelude::*;
 
+/// More webhooks than the cluster can store.
+const WEBHOOKS_MAX: i32 = 100;
+
 /// Prefixes of event types.
 const EVENTS: [(&str, &str); 9] = [
     ("change", "Changes and change requests"),
@@ -62,6 +65,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
                     (cx.post(html! { (hidden("id", id)) (submit("ping", "Send a test", "quiet")) }))
                     (cx.confirm("delete", "Delete", "quiet", html! {
                         (hidden("id", id))
+                        (hidden(outdated::FIELD, &version(webhook)))
                         p { strong { (id) } " gets no more messages." }
                     }))
                 }
@@ -125,6 +129,14 @@ fn create_dialog(cx: &Context, teams: &[v1::Team]) -> Html {
     })
 }
 
+/// A webhook cannot be edited, but another one can take its name.
+fn version(webhook: &v1::Webhook) -> String {
+    outdated::version(&v1::Webhook {
+        delivery: None,
+        ..webhook.clone()
+    })
+}
+
 pub async fn act(cx: &Context) -> Result<Outcome> {
     let name = cx.name("webhooks", &cx.form.text("id"));
     match cx.action() {
@@ -139,6 +151,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             .await
         }
         "delete" => {
+            let request: v1::ListWebhooksRequest = cx.first_page(WEBHOOKS_MAX);
+            let webhooks = cx.read(request).await?.webhooks;
+            if let Some(webhook) = webhooks.iter().find(|webhook| webhook.name == name) {
+                cx.check_read(&version(webhook), "Someone has replaced this notification")?;
+            }
+
             cx.save(
                 v1::DeleteWebhookRequest {
                     name,

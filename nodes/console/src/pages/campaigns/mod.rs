@@ -211,16 +211,18 @@ pub async fn show(cx: &Context) -> Result<Page> {
         .live())
 }
 
-/// What the forms that resume a campaign have read. Its etag also changes with each step that it takes by itself.
+/// The forms that resume a campaign have read why it is paused, if it is. Its etag also changes with each step that it takes by itself.
 fn version(campaign: &v1::Campaign) -> String {
-    outdated::version(&(campaign.state, campaign.paused_itself))
+    let cause = (campaign.state() == State::Paused).then_some(&campaign.status);
+    outdated::version(&cause)
 }
 
-/// The page's campaign, unless the form would end a pause that it did not show.
+/// The page's campaign, unless the form would end a pause that it did not show. Variants may end the wait for variants.
 async fn resumable(cx: &Context) -> Result<v1::Campaign> {
     let name = cx.resource();
     let campaign = cx.read(v1::GetCampaignRequest { name }).await?;
-    if campaign.state() == State::Paused {
+    let awaits_these = cx.action() == "add" && campaign.paused_itself && campaign.needs_variants;
+    if campaign.state() == State::Paused && !awaits_these {
         cx.check_read(&version(&campaign), "This campaign has been paused")?;
     }
     Ok(campaign)

@@ -230,6 +230,26 @@ pub async fn dialog(cx: &Context, change: &v1::ChangeRequest) -> Result<Html> {
     })
 }
 
+/// Refuses a dialog that was opened for another version of the request.
+fn check_read(cx: &Context, change: &v1::ChangeRequest) -> Result<()> {
+    let read_etag = cx.form.raw(outdated::FIELD).split(' ').next();
+    let news = if read_etag == Some(change.etag.as_str()) {
+        "Someone has cancelled or moved the end of this request".to_owned()
+    } else {
+        super::news_of(change)
+    };
+    cx.check_read(&version(change), &news)
+}
+
+/// Whether amending can have left the request in its state.
+fn is_as_submitted(change: &v1::ChangeRequest) -> bool {
+    match change.state() {
+        State::Pending | State::Scheduled => true,
+        State::Applied => change.apply_time.is_none() && change.reviewer.is_none(),
+        _ => false,
+    }
+}
+
 /// Submits the request again with the dialog's fields, which replaces its schedules.
 pub async fn save(cx: &Context) -> Result<Outcome> {
     let mut change = cx
@@ -238,14 +258,8 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
         })
         .await?;
 
-    let etag = change.etag.clone();
-    let has_read_etag = cx.form.raw(outdated::FIELD).split(' ').next() == Some(etag.as_str());
-    let news = if has_read_etag {
-        "Someone has cancelled or moved the end of this request".to_owned()
-    } else {
-        super::news_of(&change)
-    };
-    cx.check_read(&version(&change), &news)?;
+    let stored = Box::new(change.clone());
+    let notice = "Request amended";
 
     let start = submitted_time(cx, "new_time", change.apply_time)?;
     let delay_seconds = start
@@ -291,9 +305,16 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
     if cx.form.get("reason").is_some() {
         change.reason = cx.form.text("reason");
     }
+
+    // A second click finds the request as the first one has left it.
+    if !cx.has_read(&version(&stored)) && change == *stored && is_as_submitted(&stored) {
+        return cx.done(notice);
+    }
+    check_read(cx, &stored)?;
+
     let request = v1::SubmitChangeRequest {
         change: Some(change),
-        etag,
+        etag: stored.etag,
         ..Default::default()
     };
 
@@ -319,7 +340,7 @@ pub async fn save(cx: &Context) -> Result<Outcome> {
     for request in requests {
         cx.write(request).await?;
     }
-    cx.done("Request amended")
+    cx.done(notice)
 }
 
 /// The request that an editor was opened for.

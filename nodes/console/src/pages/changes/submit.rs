@@ -28,11 +28,17 @@ impl Change {
             ..Default::default()
         };
         // A form that is sent twice names the same change.
-        let id = fingerprint(&[cx.form.raw("csrf").as_bytes(), &change.encode_to_vec()].concat());
-        Ok(Self(v1::ChangeRequest {
-            name: cx.name("changes", id.get(..10).unwrap_or(&id)),
-            ..change
-        }))
+        let name = name_of(cx, &change.encode_to_vec());
+        Ok(Self(v1::ChangeRequest { name, ..change }))
+    }
+
+    /// For operations that are worked out from what is stored, and so differ at a second click. See [`after_first_click`].
+    #[must_use]
+    pub fn named_after_form(self, cx: &Context) -> Self {
+        Self(v1::ChangeRequest {
+            name: name_of_form(cx),
+            ..self.0
+        })
     }
 
     #[must_use]
@@ -82,12 +88,14 @@ impl Change {
             return Ok(false);
         }
 
-        let confirmed = cx.form.raw("reviewed");
-        if confirmed == reviewed(preview) {
+        if Box::pin(was_shown(cx, preview)).await? {
             return Ok(true);
         }
-        Ok(has_times(cx)
-            && confirmed == reviewed(&Box::pin(preview_of(cx, self.without_times())).await?))
+        if !has_times(cx) {
+            return Ok(false);
+        }
+        let first = Box::pin(preview_of(cx, self.without_times())).await?;
+        Box::pin(was_shown(cx, &first)).await
     }
 
     pub async fn was_submitted(&self, cx: &Context) -> Result<bool> {
@@ -128,14 +136,7 @@ impl Change {
             .await?;
 
         crate::pages::experiments::conclusion::keep_reason(cx, &stored, &steps).await;
-        match stored.state() {
-            State::Pending => cx.done_at(
-                &format!("changes/{}", key_of(&stored.name)),
-                "Approval requested",
-            ),
-            State::Scheduled => cx.done_at(path, "Change scheduled"),
-            _ => cx.done_at(path, notice),
-        }
+        outcome(cx, &stored, path, notice)
     }
 
     /// For a form that is reviewed first. Applies the change if the user confirmed this very review, and otherwise returns it.
@@ -155,6 +156,37 @@ impl Change {
         }
         Ok(Err(preview))
     }
+}
+
+/// A name that only this content gets, and only from this copy of the page.
+fn name_of(cx: &Context, content: &[u8]) -> String {
+    let id = fingerprint(&[cx.form.raw("csrf").as_bytes(), content].concat());
+    cx.name("changes", id.get(..10).unwrap_or(&id))
+}
+
+fn name_of_form(cx: &Context) -> String {
+    let fields = Vec::from_iter(cx.form.fields());
+    name_of(cx, format!("{fields:?}").as_bytes())
+}
+
+fn outcome(cx: &Context, stored: &v1::ChangeRequest, path: &str, notice: &str) -> Result<Outcome> {
+    match stored.state() {
+        State::Pending | State::Rejected | State::Cancelled => cx.done_at(
+            &format!("changes/{}", key_of(&stored.name)),
+            "Approval requested",
+        ),
+        State::Scheduled => cx.done_at(path, "Change scheduled"),
+        _ => cx.done_at(path, notice),
+    }
+}
+
+/// The answer to a second click, if the first one has submitted a change that was [`Change::named_after_form`].
+pub async fn after_first_click(cx: &Context, path: &str, notice: &str) -> Result<Option<Outcome>> {
+    let name = name_of_form(cx);
+    let stored = Box::pin(cx.optional(v1::GetChangeRequest { name })).await?;
+    stored
+        .map(|stored| outcome(cx, &stored, path, notice))
+        .transpose()
 }
 
 /// The change as it replaces the request that it amends, whose times and reason stay unless it has its own.
@@ -201,7 +233,8 @@ pub const fn is_end_of_write(step: &v1::AskStep) -> bool {
     matches!(&step.request, Some(Operation::EditFlag(edit)) if edit.edit.is_none())
 }
 
-fn has_times(cx: &Context) -> bool {
+/// Whether the form has a start or an end.
+pub fn has_times(cx: &Context) -> bool {
     TIMES.iter().any(|name| !cx.form.raw(name).is_empty())
 }
 
@@ -266,6 +299,23 @@ fn reviewed(preview: &v1::ChangeRequest) -> String {
     fingerprint(format!("{}\n{}", review.summary, review.diff).as_bytes())
 }
 
+/// Covers what a change does, without the unchanged lines that its review shows around that.
+fn reviewed_edits(preview: &v1::ChangeRequest) -> String {
+    let review = preview.review.clone().unwrap_or_default();
+    let mut lines = Vec::from_iter(review.diff.lines());
+    lines.retain(|line| line.starts_with(['+', '-']));
+    fingerprint(format!("{}\n{}", review.summary, lines.join("\n")).as_bytes())
+}
+
+/// Whether the form showed this review. Automation may have changed the lines that the change leaves alone.
+async fn was_shown(cx: &Context, preview: &v1::ChangeRequest) -> Result<bool> {
+    if cx.form.raw("reviewed") == reviewed(preview) {
+        return Ok(true);
+    }
+    Ok(cx.form.raw("reviewed_edits") == reviewed_edits(preview)
+        && cx.has_only_automation_acted().await?)
+}
+
 /// The reason field of a dialog whose change may need approval.
 pub fn reason(cx: &Context) -> Html {
     let field = cx.field("reason", "Reason");
@@ -324,6 +374,7 @@ pub fn confirmation(
                 (super::review::with_summary(cx, preview))
             }
             (hidden("reviewed", &reviewed(preview)))
+            (hidden("reviewed_edits", &reviewed_edits(preview)))
             div.confirm {
                 (if preview.needs_approval { reason.hint("For the reviewer. Nothing changes until another person approves.") } else { reason.example("Optional") })
                 @if preview.needs_approval {

@@ -40,7 +40,7 @@ pub fn exclusion_dialog(
             div.actions {
                 (cx.confirm("exclude", "Exclude segments", "", html! {
                     (hidden("flag", &experiment.flag))
-                    (cx.read_field("exclude", &experiment.etag))
+                    (cx.read_field("exclude", &outdated::version(&experiment.excluded_segments)))
                     (excluded_segments(cx, experiment, segments))
                     p {
                         "These users keep their variants, but do not count in the result. Harm to them still sets off a guardrail. The result will say that this was chosen after the start."
@@ -110,6 +110,13 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     }
 
     if cx.action() == "exclude" {
+        let request = v1::GetExperimentRequest { name: name.clone() };
+        let stored = cx.read(request).await?;
+        if stored.excluded_segments != cx.form.all("excluded") {
+            let present = outdated::version(&stored.excluded_segments);
+            cx.check_read(&present, "The excluded segments have changed")?;
+        }
+
         let request = v1::UpdateExperimentRequest {
             experiment: Some(v1::Experiment {
                 name,
@@ -118,7 +125,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
                 ..Default::default()
             }),
             only_excluded_segments: true,
-            etag: cx.form.text("etag"),
+            etag: stored.etag,
             ..Default::default()
         };
         let operation = Operation::UpdateExperiment(request);

@@ -88,10 +88,18 @@ fn button(cx: &Context, experiment: &v1::Experiment, segment: &v1::NotableSegmen
 }
 
 pub async fn start(cx: &Context) -> Result<Outcome> {
-    Box::pin(read::check(cx)).await?;
-    let found: v1::NotableSegment = cx.form.message("segment")?;
     let name = cx.resource();
     let earlier = cx.read(v1::GetExperimentRequest { name }).await?;
+    let notice = "The experiment is running";
+
+    // Only the first click knows the new experiment's key, and the flag's page links to it.
+    let flag_page = format!("flags/{}", earlier.flag);
+    if let Some(done) = change::after_first_click(cx, &flag_page, notice).await? {
+        return Ok(done);
+    }
+    Box::pin(read::check(cx)).await?;
+
+    let found: v1::NotableSegment = cx.form.message("segment")?;
     let name = cx.name("flags", &earlier.flag);
     let flag = cx.read(v1::GetFlagRequest { name }).await?;
     cx.remember_names(&flag);
@@ -142,10 +150,7 @@ pub async fn start(cx: &Context) -> Result<Outcome> {
 
     let start = create::starting(cx, &flag, None, &experiment, key_of(&earlier.name)).await?;
     Change::new(cx, stop.into_iter().chain(segment).chain(start))?
-        .submit(
-            cx,
-            &format!("experiments/{key}"),
-            "The experiment is running",
-        )
+        .named_after_form(cx)
+        .submit(cx, &format!("experiments/{key}"), notice)
         .await
 }

@@ -1,4 +1,5 @@
-//! What an experiment's dialogs have read. The etag of a started experiment will not do, because every automatic move changes it.
+//! What an experiment's dialogs have read. Its etag changes with every command of a person and every reduction by a guardrail,
+//! most of which concern only the dialog that sets the split. A policy's moves leave it as it is.
 
 use crate::pages::prelude::*;
 
@@ -10,12 +11,7 @@ fn version(action: &str, experiment: &v1::Experiment) -> String {
         return experiment.etag.clone();
     }
 
-    // A split that a person sets shows in the phase, or in the cool-down that follows each command of a person.
-    let split = (action == SPLIT).then(|| {
-        let allocation = experiment.allocation.as_ref();
-        let phase = allocation.map(|allocation| allocation.generation);
-        (phase, experiment.cool_down_until)
-    });
+    let split = (action == SPLIT).then_some(&experiment.etag);
     outdated::version(&(
         experiment.number,
         experiment.state,
@@ -49,7 +45,7 @@ pub async fn check(cx: &Context) -> Result<()> {
         .map(|(variant, weight)| format!("{} {}", cx.variant_name(variant), text::share(*weight)))
         .collect();
     Err(outdated::refusal(&format!(
-        "The split is now {}. This experiment or its flag has changed",
+        "The split is now {}. This experiment has changed",
         shares.join(", ")
     )))
 }

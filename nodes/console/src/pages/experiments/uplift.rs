@@ -117,13 +117,16 @@ fn target_button(cx: &Context, experiment: &v1::Experiment, suggested: &[v1::Rul
 
 /// Adds the rules that the dialog showed to the flag, and ends the experiment.
 pub async fn target(cx: &Context) -> Result<Outcome> {
+    let name = cx.resource();
+    let experiment = cx.read(v1::GetExperimentRequest { name }).await?;
+    let path = format!("flags/{}", experiment.flag);
+    let notice = "Rules added to the flag";
+    if let Some(done) = change::after_first_click(cx, &path, notice).await? {
+        return Ok(done);
+    }
     Box::pin(super::read::check(cx)).await?;
+
     let suggested = cx.form.message::<v1::Flag>("rules")?.rules;
-    let experiment = cx
-        .read(v1::GetExperimentRequest {
-            name: cx.resource(),
-        })
-        .await?;
     let flag = cx
         .read(v1::GetFlagRequest {
             name: cx.name("flags", &experiment.flag),
@@ -154,11 +157,8 @@ pub async fn target(cx: &Context) -> Result<Outcome> {
     });
 
     Change::new(cx, [edit].into_iter().chain(stop))?
-        .submit(
-            cx,
-            &format!("flags/{}", experiment.flag),
-            "Rules added to the flag",
-        )
+        .named_after_form(cx)
+        .submit(cx, &path, notice)
         .await
 }
 

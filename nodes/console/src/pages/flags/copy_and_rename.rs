@@ -117,6 +117,11 @@ fn uses(flag: &mut v1::Flag) -> Vec<&mut String> {
 }
 
 pub async fn rename(cx: &Context) -> Result<Outcome> {
+    let notice = "Variant renamed";
+    if let Some(done) = changes::submit::after_first_click(cx, &cx.path, notice).await? {
+        return Ok(done);
+    }
+
     let current = cx
         .read(v1::GetFlagRequest {
             name: cx.resource(),
@@ -187,7 +192,10 @@ pub async fn rename(cx: &Context) -> Result<Outcome> {
         ..Default::default()
     };
 
-    changes::submit::one(cx, Operation::SetFlag(set), "Variant renamed").await
+    Change::new(cx, [Operation::SetFlag(set)])?
+        .named_after_form(cx)
+        .submit(cx, &cx.path, notice)
+        .await
 }
 
 #[cfg(test)]

@@ -16,7 +16,7 @@ pub type Edit = fn(&Context, v1::Flag) -> Result<v1::Flag>;
 
 /// The write of what the user changed in the form, which the node merges with other people's edits. `None` if it changes nothing.
 ///
-/// It has the present etag, which lets it replace a conflicting edit. So only submit it after a review of that very version.
+/// It has the present etag, which lets it replace a conflicting edit. So only submit it after a review that has seen every such edit.
 fn operation(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Option<Operation>> {
     let carried = |field: &str| -> Result<v1::Flag> {
         let written: v1::Flag = cx.form.message(field)?;
@@ -144,7 +144,7 @@ fn unchanged_fields(cx: &Context, ends: &[v1::Schedule]) -> Html {
     }
 }
 
-/// Saves only what was reviewed: if the input or the stored flag has changed since, the review is shown again.
+/// Saves only what was reviewed: if the input has changed since, or someone has edited the flag, the review is shown again.
 pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
     if cx.action() != "save" {
         return Ok(Outcome::Show(html! {}));
@@ -174,8 +174,10 @@ pub async fn act(cx: &Context, edit: Edit) -> Result<Outcome> {
         Ok(None) | Err(_) => Vec::new(),
     };
 
+    let has_seen_edits = cx.form.raw("reviewed_etag") == current.etag
+        || Box::pin(cx.has_only_automation_acted()).await?;
     if !operations.is_empty()
-        && cx.form.raw("reviewed_etag") == current.etag
+        && has_seen_edits
         && let Ok(done) = Change::new(cx, operations)?
             .confirmed(cx, &cx.path, notice)
             .await?
@@ -315,6 +317,7 @@ async fn try_panel(cx: &Context, current: &v1::Flag, edit: Edit) -> Result<Html>
     let opened_etag = cx.form.message::<v1::Flag>("base")?.etag;
     let more = html! {
         (hidden("reviewed_etag", &current.etag))
+        (outdated::reviewed_version_field(current))
         (Box::pin(super::settings::other_environments(cx)).await)
         @if opened_etag != current.etag {
             @if opened_etag.is_empty() {

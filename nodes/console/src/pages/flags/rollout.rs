@@ -127,7 +127,7 @@ fn can_resume(rollout: &v1::Rollout) -> bool {
 /// What the forms that let a rollout go on have read: which rollout it is, and what has stopped it.
 fn version(rollout: &v1::Rollout) -> String {
     let breaches = rollout.course.as_ref().map_or(0, |course| course.breaches);
-    outdated::version(&(rollout.start_time, rollout.state, breaches))
+    outdated::version(&(rollout.start_time, rollout.state, &rollout.note, breaches))
 }
 
 pub fn buttons(cx: &Context, flag: &v1::Flag, rollout: &v1::Rollout) -> Html {

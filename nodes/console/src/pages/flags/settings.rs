@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use featureops_proto::internal::flag::has_whole_floats;
+use featureops_proto::internal::flag::{has_whole_floats, implied_off_variant};
 use featureops_text::internal::everywhere::{Edit, Labels};
 use prost_types::value::Kind;
 use v1::{Purpose, ValueType};
@@ -13,6 +13,8 @@ use super::{review, variant_choices};
 use crate::form::{self, Form};
 use crate::pages::changes::amend;
 use crate::pages::prelude::*;
+
+const OFF_VARIANT: &str = "off_variant";
 
 pub const PURPOSES: [(i32, &str); 5] = [
     (Purpose::Release as i32, "Release"),
@@ -108,6 +110,10 @@ pub fn edit(cx: &Context, flag: v1::Flag) -> Result<v1::Flag> {
         safe_variant: Some(form.raw("safe").to_owned()).filter(|variant| !variant.is_empty()),
         ..flag.clone()
     };
+    if let Some(off) = form.get(OFF_VARIANT) {
+        edited.off_variant = (!off.is_empty()).then(|| off.to_owned());
+    }
+
     let is_retyped = |(name, text): (String, String)| {
         let shown = flag
             .variants
@@ -235,6 +241,22 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     Ok(outcome)
 }
 
+/// A boolean flag is off where it is false, so it has this field only if it names another variant.
+fn off_variant_field(cx: &Context, flag: &v1::Flag) -> Html {
+    if flag.r#type() == ValueType::Boolean && flag.off_variant.is_none() {
+        return html! {};
+    }
+    let automatic = implied_off_variant(flag).map_or_else(
+        || "Automatic".to_owned(),
+        |implied| format!("Automatic: {}", names::of_variant(flag, implied)),
+    );
+
+    cx.field(OFF_VARIANT, "Off variant")
+        .initial(flag.off_variant())
+        .hint("Served while the flag is off, and to the users whom it excludes.")
+        .select(variant_choices(flag, &automatic))
+}
+
 fn fields(cx: &Context, flag: &v1::Flag) -> Html {
     let stored = flag
         .variants
@@ -254,7 +276,8 @@ fn fields(cx: &Context, flag: &v1::Flag) -> Html {
         }))
         (card("Variants", html! {
             (variant_rows::fields(cx, Some(flag.r#type()), stored, "Clear a name to remove that variant."))
-            (cx.field("safe", "Safe variant").initial(flag.safe_variant()).hint("Served while the flag is off, by the kill switch, and after a rollback.").select(variant_choices(flag, "None")))
+            (cx.field("safe", "Safe variant").initial(flag.safe_variant()).hint("Served by the kill switch, and after a rollback.").select(variant_choices(flag, "None")))
+            (off_variant_field(cx, flag))
         }))
     }
 }

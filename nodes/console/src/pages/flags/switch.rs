@@ -202,6 +202,7 @@ async fn review(cx: &Context, flag: &v1::Flag) -> Result<Html> {
         @for (name, value) in fields {
             (hidden(name, value))
         }
+        (outdated::reviewed_version_field(flag))
         (change::confirmation(cx, &preview, title, label, true, html! { p.muted { (note) } }))
     }))
 }
@@ -232,8 +233,15 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     let Some((edit, _)) = asked(cx, &flag)? else {
         return unknown_action();
     };
-    let done = change(cx, edit)?
-        .confirmed(cx, &format!("flags/{}", cx.key()), "Changes saved")
-        .await?;
+    let is_stop = matches!(edit, Edit::TurnOff(_)) && !change::has_times(cx);
+    let wanted = change(cx, edit)?;
+    let path = format!("flags/{}", cx.key());
+    let notice = "Changes saved";
+
+    // Turning a flag off stops it, whatever it serves by now. A flag that is off already gets its review again.
+    if is_stop && cx.action() == "save" && !flag.disabled {
+        return Box::pin(wanted.submit(cx, &path, notice)).await;
+    }
+    let done = wanted.confirmed(cx, &path, notice).await?;
     Ok(done.unwrap_or_else(|_| change::outdated()))
 }

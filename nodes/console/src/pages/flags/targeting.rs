@@ -1,7 +1,7 @@
 //! A flag's rules: each reads as a sentence, and opens for editing in place.
 
 use featureops_evaluation::lint;
-use featureops_proto::internal::flag::plain_condition;
+use featureops_proto::internal::flag::{off_variant, plain_condition};
 use featureops_text::internal::serving::sentence;
 
 use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix, shares_field};
@@ -546,6 +546,7 @@ fn ramp_fields(flag: &v1::Flag, rule: &RuleForm, name: &dyn Fn(&str) -> String) 
 }
 
 fn about(cx: &Context, flag: &v1::Flag) -> Html {
+    let other_off = off_variant(flag).filter(|off| *off != flag.safe_variant());
     card(
         "About",
         html! {
@@ -567,6 +568,9 @@ fn about(cx: &Context, flag: &v1::Flag) -> Html {
                     }
                 }))
                 (fact("Safe variant", ui::chip(flag.safe_variant())))
+                @if let Some(off) = other_off {
+                    (fact("Off variant", ui::chip(off)))
+                }
                 @if !flag.dependent_flags.is_empty() {
                     (fact("Required by", html! {
                         @for key in &flag.dependent_flags {

@@ -166,6 +166,7 @@ fn search_by_meaning(cx: &Context, model: &v1::SearchModel) -> Html {
                 @if cx.may(Role::Admin) {
                     (cx.post(html! {
                         (hidden("hub", &model.hub))
+                        (hidden(outdated::FIELD, &version(model)))
                         div.actions { (submit("search-by-meaning", button, "")) }
                     }))
                 } @else {
@@ -176,15 +177,33 @@ fn search_by_meaning(cx: &Context, model: &v1::SearchModel) -> Html {
     )
 }
 
+/// All that the button for search by meaning writes.
+fn version(model: &v1::SearchModel) -> String {
+    outdated::version(&(model.enabled, &model.hub))
+}
+
 pub async fn act(cx: &Context) -> Result<Outcome> {
     if cx.action() != "search-by-meaning" {
         return unknown_action();
     }
 
+    let models = cx.read(v1::ListModelsRequest {}).await?;
+    let stored = models.search_model.unwrap_or_default();
+    let hub = cx.form.text("hub");
+    if !stored.enabled || !hub.is_empty() && hub != stored.hub {
+        cx.check_read(
+            &version(&stored),
+            "Search by meaning has been set up differently",
+        )?;
+    }
+
+    // A form without a hub keeps the stored one.
+    let hub = if hub.is_empty() { stored.hub } else { hub };
+
     // Without a request id, a second click after a failed download starts another attempt.
     let request = v1::SetSearchModelRequest {
         enabled: true,
-        hub: cx.form.text("hub"),
+        hub,
         ..Default::default()
     };
     cx.api.call(request).await?;

@@ -1,7 +1,7 @@
 //! A console form that was opened before a colleague's change never undoes that change unseen.
 
 use axum::http::Response;
-use featureops_simulation::story::{HOUR, Person, SECOND, Story};
+use featureops_simulation::story::{HOUR, MINUTE, Person, SECOND, Story};
 
 use crate::stories::matrix::doors::Browser;
 use crate::stories::{assert_says, users_in_country_with, users_with};
@@ -217,6 +217,112 @@ fn open_settings_do_not_turn_off_approvals_that_were_turned_on_meanwhile() {
         assert_says(refused.body(), "Someone has turned approvals on");
         drop(ada.attempt("flag on chat --reason Launch"));
         assert_eq!(users_with(ada, "chat", 10), 0);
+    });
+}
+
+#[test]
+fn a_stage_outdates_neither_a_reviewed_edit_nor_the_switch() {
+    with_colleagues(|story, ada, browser| {
+        ada.run("flag create feed");
+        ada.run("rollout start feed --by-time --stages 10:1m,50:1d,100");
+        let editor = browser.open("flags/feed/settings");
+        let review = browser.submit(&editor, "review", &[("owner", "growth")]);
+        let switch = browser.open("flags/feed/release?to=off");
+
+        story.wait_until(5 * MINUTE, || {
+            ada.json("flag get feed")["rolloutBasisPoints"] == 5_000
+        });
+        let served = users_with(ada, "feed", 100);
+        assert_saved(&browser.submit(review.body(), "save", &[]));
+        assert_eq!(ada.json("flag get feed")["owner"], "growth");
+        assert_eq!(users_with(ada, "feed", 100), served);
+
+        assert_saved(&browser.submit(&switch, "save", &[]));
+        assert_eq!(users_with(ada, "feed", 100), 0);
+    });
+}
+
+#[test]
+fn a_second_click_is_no_conflict_with_the_first() {
+    with_colleagues(|story, ada, _| {
+        ada.run("token invite abe --role view");
+        for line in [
+            "metric set buy --kind proportion",
+            "flag create sale",
+            "flag create fee --variant low=2 --variant high=8",
+            "guardrail set sale --metric buy",
+            "holdout set quarter --share 5%",
+            "change submit --id some --reason Trial --request-approval -- flag on sale --share 10%",
+        ] {
+            ada.confirming().run(line);
+        }
+
+        let mut browser = Browser::sign_in(story, ada);
+        let mut click_twice = |page: &str, button: &str, typed: &[(&str, &str)]| {
+            let page = browser.open(page);
+            let typed = [typed, &[("confirmed", "1")]].concat();
+            for _ in 0..2 {
+                assert_saved(&browser.submit(&page, button, &typed));
+            }
+        };
+
+        click_twice("changes/some", "move", &[("share", "30")]);
+        click_twice("flags/sale/guardrails", "remove", &[]);
+        click_twice("layers", "resize", &[("share", "8")]);
+        click_twice("settings", "limits", &[("budget", "15")]);
+        click_twice("settings/people", "update", &[("access", "Editor")]);
+
+        let renamed = [("old_name", "low"), ("new_name", "small")];
+        click_twice("flags/fee/settings", "rename", &renamed);
+        assert_eq!(variant_of(ada, "fee", "kim"), "small");
+    });
+}
+
+#[test]
+fn an_open_dialog_does_not_replace_a_later_link() {
+    with_colleagues(|story, ada, browser| {
+        ada.run("token invite abe --role view");
+        let page = browser.open("settings/people");
+        story.wait(5 * SECOND);
+        ada.run("token invite abe");
+
+        let refused = browser.submit(&page, "link", &[]);
+        assert_says(
+            refused.body(),
+            "The link or the password of abe has changed",
+        );
+        let page = browser.open("settings/people");
+        assert_says(browser.submit(&page, "link", &[]).body(), "works once");
+    });
+}
+
+#[test]
+fn an_open_form_does_not_sample_an_attribute_that_was_excluded_meanwhile() {
+    with_colleagues(|_, ada, browser| {
+        let page = browser.open("settings/history?add=email");
+        ada.run("impact sample --remove email");
+
+        let refused = browser.submit(&page, "add-attributes", &[]);
+        assert_says(refused.body(), "Someone has excluded email from the sample");
+    });
+}
+
+#[test]
+fn the_settings_name_and_clear_the_off_variant() {
+    with_colleagues(|_, ada, browser| {
+        ada.run("flag create theme --variant dark --variant light");
+        assert_eq!(variant_of(ada, "theme", "kim"), "dark");
+
+        let editor = browser.open("flags/theme/settings");
+        review_and_save(browser, &editor, &[("off_variant", "light")]);
+        ada.run("flag on theme --variant dark");
+        ada.run("flag off theme");
+        assert_eq!(variant_of(ada, "theme", "kim"), "light");
+        assert_says(&browser.read("flags/theme"), "Off variant light");
+
+        let editor = browser.open("flags/theme/settings");
+        review_and_save(browser, &editor, &[("off_variant", "")]);
+        assert_eq!(variant_of(ada, "theme", "kim"), "dark");
     });
 }
 
