@@ -201,9 +201,9 @@ impl State {
         ))
     }
 
-    /// Of a change's schedules, one that failed to take it back after it had applied.
+    /// Of a change's schedules, those that failed to take it back after it had applied.
     #[must_use]
-    pub fn failed_end(&self, schedules: &[String]) -> Option<Schedule> {
+    pub fn failed_ends(&self, schedules: &[String]) -> Vec<Schedule> {
         let all = schedules
             .iter()
             .filter_map(|name| self.schedule(part(name, 1), part(name, 3)));
@@ -212,7 +212,8 @@ impl State {
             .iter()
             .all(|schedule| schedule.state() == schedule::State::Done);
         ends.into_iter()
-            .find(|schedule| has_applied && schedule.state() == schedule::State::Failed)
+            .filter(|schedule| has_applied && schedule.state() == schedule::State::Failed)
+            .collect()
     }
 
     /// A stored change, in the state that its schedules have reached.
@@ -224,15 +225,14 @@ impl State {
             ..stored.value.request.unwrap_or_default()
         };
 
-        let failure = self.failed_end(&stored.value.schedules);
-        if let Some((end, review)) = failure.zip(change.review.as_mut()) {
-            review.warnings.insert(
-                0,
-                format!(
+        if let Some(review) = change.review.as_mut() {
+            for end in self.failed_ends(&stored.value.schedules).iter().rev() {
+                let warning = format!(
                     "{END_FAILED}, so change {} yourself: {}.",
                     end.flag, end.reason
-                ),
-            );
+                );
+                review.warnings.insert(0, warning);
+            }
         }
 
         let all = stored.value.schedules.iter();

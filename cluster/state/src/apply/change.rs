@@ -348,22 +348,22 @@ impl State {
             .as_ref()
             .is_some_and(|author| self.is_same_person(author, &ctx.principal));
 
-        let has_role = |role| {
-            let mut flags = request
-                .flags
-                .iter()
-                .map(String::as_str)
-                .chain(stored.value.steps.iter().map(|step| step.flag.as_str()));
-
-            flags.all(|flag| self.may(&ctx.principal, role, &key(environment, flag)))
-        };
+        let flags: Vec<&str> = request
+            .flags
+            .iter()
+            .map(String::as_str)
+            .chain(stored.value.steps.iter().map(|step| step.flag.as_str()))
+            .collect();
 
         let asks_teams = rests_on_approval(&stored.value) && c.verdict() != Verdict::Cancel;
-        let may_approve = asks_teams || has_role(Role::Approve);
+        let may_approve = asks_teams
+            || flags
+                .iter()
+                .all(|flag| self.may(&ctx.principal, Role::Approve, &key(environment, flag)));
         let problem = match c.verdict() {
             Verdict::Cancel if is_own => None,
             _ if !ctx.is_human() => Some("only a person can review someone's change"),
-            Verdict::Cancel => (!has_role(Role::Edit) && !has_role(Role::Operate))
+            Verdict::Cancel => (!self.may_cancel_for(&ctx.principal, environment, &flags))
                 .then_some("you may not edit what it changes"),
             _ if request.state() != Phase::Pending => {
                 Some("this change is already approved; cancel it instead")

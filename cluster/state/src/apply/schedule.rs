@@ -17,6 +17,7 @@ use featureops_proto::log::{
     SetFlag,
 };
 use featureops_proto::v1::schedule::{Action, State as Phase};
+use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Flag, Principal, Schedule, principal};
 use featureops_proto::{Collection, ErrorCode, Name, unix_ms};
 use prost::Message as _;
@@ -35,6 +36,7 @@ use crate::flags::schedules::{
     MAX_PENDING, MAX_PENDING_OF_FLAG, MAX_SCHEDULE_BYTES, MAX_SCHEDULES_BYTES, etag, flag_of,
     time_ms,
 };
+use crate::flags::stages::ends_a_change;
 use crate::flags::{self, check_etag, environments, parse};
 use crate::replay::levels;
 use crate::state::{Before, Key, key};
@@ -54,6 +56,11 @@ const LAST_SECOND: i64 = 253_402_300_799;
 fn joined(first: &str, second: &str) -> String {
     let parts = [first, second].into_iter().filter(|part| !part.is_empty());
     Vec::from_iter(parts).join("; ")
+}
+
+fn is_author(record: &ScheduleRecord, who: &Principal) -> bool {
+    let mut authors = record.author.iter();
+    authors.any(|author| (author.kind, &author.id) == (who.kind, &who.id))
 }
 
 /// The schedule as the flag's history and the audit log describe it.
@@ -247,17 +254,89 @@ impl State {
     ) -> Result<Outcome, Refusal> {
         let (id, record) = self.pending_schedule(&c.name)?;
         check_etag(&c.etag, &etag(&record))?;
-        let is_caller = |author: &Principal| {
-            (author.kind, &author.id) == (ctx.principal.kind, &ctx.principal.id)
-        };
-        if !record.author.as_ref().is_some_and(is_caller) {
+        if !is_author(&record, &ctx.principal) {
             ctx.require_human("cancelling what another has scheduled")?;
         }
+        if !self.is_below_current_level() && !self.may_cancel_schedule(&ctx.principal, &c.name) {
+            let message = "it is part of a change to several flags, and you may not edit all that it changes; ask its author";
+            return not_permitted("name", &c.name, message);
+        }
+
+        let rest = self.cancelled_with(&record);
         self.end_schedule(ctx, &record, Phase::Cancelled, String::new(), 0);
-        if !is_end(&c.name) {
-            self.end_rest_of_change(ctx, &record, Phase::Cancelled, "");
+        for other in &rest {
+            self.end_schedule(ctx, other, Phase::Cancelled, String::new(), 0);
         }
         Ok(self.schedule_done(&id, c.name.clone(), Vec::new()))
+    }
+
+    /// Whether someone's roles let them cancel what another has requested or scheduled for these flags.
+    pub(super) fn may_cancel_for(
+        &self,
+        who: &Principal,
+        environment: &str,
+        flags: &[&str],
+    ) -> bool {
+        [Role::Edit, Role::Operate].into_iter().any(|role| {
+            flags
+                .iter()
+                .all(|flag| self.may(who, role, &key(environment, flag)))
+        })
+    }
+
+    /// Whether someone who may edit a pending schedule's flag may cancel it, with all that this cancels of other flags.
+    #[must_use]
+    pub fn may_cancel_schedule(&self, who: &Principal, name: &str) -> bool {
+        let Ok((_, record)) = self.pending_schedule(name) else {
+            return false;
+        };
+        if is_author(&record, who) {
+            return true;
+        }
+
+        let own = flag_of(&record).1;
+        let rest = self.cancelled_with(&record);
+        let others: Vec<&str> = rest
+            .iter()
+            .filter_map(|other| other.definition.as_ref())
+            .map(|other| other.flag.as_str())
+            .filter(|flag| *flag != own)
+            .collect();
+        who.kind() == principal::Kind::Human
+            && self.may_cancel_for(who, &record.environment, &others)
+    }
+
+    /// The schedules that are cancelled with this one. A start takes its whole change along.
+    fn cancelled_with(&self, record: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
+        if ends_a_change(record) {
+            return Vec::new();
+        }
+        self.rest_of_change(record)
+    }
+
+    /// The schedules that fail with this one: its whole change until that has begun, and afterwards only its companions.
+    fn failing_with(&self, record: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
+        let rest = self.rest_of_change(record);
+        let has_begun = ends_a_change(record) && rest.iter().all(|other| ends_a_change(other));
+        if has_begun && !self.is_below_current_level() {
+            return self.companions(record);
+        }
+        rest
+    }
+
+    /// The other schedules that wait, apply and fail in one entry with this one: those that its change has at the same time.
+    /// An end that only withdraws stands alone, so that nothing about another flag keeps its own flag on.
+    pub(crate) fn companions(&self, record: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
+        let stands_alone =
+            |one: &ScheduleRecord| !self.is_below_current_level() && self.is_withdrawal(one);
+
+        let mut others = self.rest_of_change(record);
+        others.retain(|other| time_ms(other) == time_ms(record));
+        if others.is_empty() || stands_alone(record) {
+            return Vec::new();
+        }
+        others.retain(|other| !stands_alone(other));
+        others
     }
 
     /// The other pending schedules of the change request that made this one.
@@ -289,10 +368,7 @@ impl State {
         let Ok((_, record)) = self.pending_schedule(name) else {
             return Vec::new();
         };
-        let rest = self
-            .rest_of_change(&record)
-            .into_iter()
-            .filter(|other_record| time_ms(other_record) == time_ms(&record));
+        let rest = self.companions(&record).into_iter();
         rest.map(|other_record| {
             Name::format(
                 &other_record.environment,
@@ -303,19 +379,7 @@ impl State {
         .collect()
     }
 
-    fn end_rest_of_change(
-        &mut self,
-        ctx: &Context,
-        record: &ScheduleRecord,
-        state: Phase,
-        reason: &str,
-    ) {
-        for other in self.rest_of_change(record) {
-            self.end_schedule(ctx, &other, state, reason.to_owned(), 0);
-        }
-    }
-
-    /// Applies all schedules that a change request has at one time, or fails them all.
+    /// Applies a schedule and its companions, or fails them all.
     pub(super) fn execute_schedules(
         &mut self,
         ctx: &Context,
@@ -366,8 +430,10 @@ impl State {
             let reason = failed
                 .map(|schedule| format!("{}: {}", schedule.flag, schedule.reason))
                 .unwrap_or_default();
-            self.end_schedule(ctx, &record, Phase::Failed, reason.clone(), 0);
-            self.end_rest_of_change(ctx, &record, Phase::Failed, &reason);
+            let rest = self.failing_with(&record);
+            for failing in std::iter::once(&record).chain(&rest) {
+                self.end_schedule(ctx, failing, Phase::Failed, reason.clone(), 0);
+            }
             return Ok(self.schedule_done(
                 &key(&record.environment, &record.schedule),
                 c.name.clone(),

@@ -266,15 +266,11 @@ impl State {
     }
 
     /// The holds that keep a pending schedule from running, if its time has come. None stops a decrease.
-    /// The schedules that a change has at one time run in one entry, so each waits for the others' holds too.
+    /// It runs in one entry with its companions, so it waits for their holds too.
     pub(crate) fn schedule_holds(&self, record: &ScheduleRecord) -> Vec<ActiveHold> {
-        let rest = self.rest_of_change(record);
-        let together: Vec<&ScheduleRecord> = rest
-            .iter()
-            .map(Arc::as_ref)
-            .filter(|other| time_ms(other) == time_ms(record))
-            .chain([record])
-            .collect();
+        let companions = self.companions(record);
+        let together: Vec<&ScheduleRecord> =
+            companions.iter().map(Arc::as_ref).chain([record]).collect();
 
         let mut holds: Vec<ActiveHold> = together
             .iter()

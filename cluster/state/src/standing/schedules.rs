@@ -151,13 +151,6 @@ impl State {
         holds.into_iter().map(reason).collect()
     }
 
-    /// The other schedules of the same change that apply together with this one.
-    fn companions(&self, record: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
-        let mut others = self.rest_of_change(record);
-        others.retain(|other| time_ms(other) == time_ms(record));
-        others
-    }
-
     /// The holds that stop the schedule now if it is due, and otherwise those that are foreseen for its time.
     fn holds_at_its_time(&self, record: &ScheduleRecord) -> Vec<ActiveHold> {
         let due_ms = time_ms(record);

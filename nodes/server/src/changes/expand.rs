@@ -228,7 +228,7 @@ fn repeated(
     let ends = moved_end::candidates(state, change, &caller.environment, key_of(&now.name));
     if intent::start(&change.name, now, edited.edits.clone()).is_some() {
         let end = moved_end::of_same_intent(ends, &edited.edits);
-        return Ok(end.filter(|end| may_cancel(caller, end)));
+        return Ok(end.filter(|end| state.may_cancel_schedule(&caller.principal, &end.name)));
     }
     moved_end::of_same_write(ends, &merges::current_of(state, &now.name), |ended| {
         let apply = |flag: Flag, wanted| edit::apply(&now.name, Some(&flag), wanted).ok();
@@ -254,15 +254,6 @@ fn cancellation(schedule: Schedule) -> Expanded {
         ..Default::default()
     })
     .into()
-}
-
-/// An agent may cancel only its own schedules.
-fn may_cancel(caller: &Caller, schedule: &Schedule) -> bool {
-    caller.principal.kind() == principal::Kind::Human
-        || schedule
-            .author
-            .as_ref()
-            .is_some_and(|author| author.id == caller.principal.id)
 }
 
 impl Ends {
@@ -430,8 +421,9 @@ fn overtaken(
     let pending = state
         .pending_schedules(&caller.environment, key_of(&flag.name))
         .into_iter();
-    let cancelled =
-        pending.filter(move |schedule| enables(schedule) && may_cancel(caller, schedule));
+    let cancelled = pending.filter(move |schedule| {
+        enables(schedule) && state.may_cancel_schedule(&caller.principal, &schedule.name)
+    });
     cancelled.take(MAX_CANCELLED).map(cancellation)
 }
 

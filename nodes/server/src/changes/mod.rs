@@ -693,14 +693,19 @@ fn reviewed(
         &request.flags,
     );
 
-    for schedule in record
-        .steps
-        .iter_mut()
-        .filter_map(|step| step.schedule.as_mut())
-        .filter(|schedule| schedule.time.is_none())
-    {
-        schedule.description =
-            review::schedule_description(&review, &request.reason, schedule.intent.is_some());
+    let summary_of = |start: &Schedule| match &start.intent {
+        _ if request.flags.len() == 1 => review.summary.clone(),
+        Some(wanted) => capitalized(&intent::title(wanted, &start.flag)),
+        None => {
+            let mut own = commands.to_vec();
+            own.retain(|command| before.flags_of_command(command).contains(&start.flag));
+            review::summary(&caller.environment, before, &after, &own)
+        }
+    };
+    let schedules = record.steps.iter_mut().flat_map(|step| &mut step.schedule);
+    for start in schedules.filter(|schedule| schedule.time.is_none()) {
+        let summary = summary_of(start);
+        start.description = review::schedule_description(&review, start, &summary, &request.reason);
     }
 
     // A team also hears of a change to a segment or a metric that its flag uses.

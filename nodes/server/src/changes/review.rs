@@ -13,7 +13,7 @@ use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::{
-    AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, Guard, Rule,
+    AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, Guard, Rule, Schedule,
 };
 use featureops_state::store::Resource as _;
 use featureops_state::store::parse_record_name;
@@ -174,7 +174,12 @@ pub fn of(
 }
 
 /// The commands as one sentence.
-fn summary(environment: &str, before: &State, after: &State, commands: &[Command]) -> String {
+pub(super) fn summary(
+    environment: &str,
+    before: &State,
+    after: &State,
+    commands: &[Command],
+) -> String {
     // A schedule writes to the flag as the rest of the change leaves it, and a start may need a metric that the change defines.
     let seen_by = |command: &Command| match command {
         Command::CreateSchedule(_) | Command::StartExperiment(_) | Command::ChangeCampaign(_) => {
@@ -611,12 +616,18 @@ fn left_behind(environment: &str, state: &State, command: &Command, flag: &Flag)
         .collect()
 }
 
-/// What a pending schedule shows on its flag.
-pub fn schedule_description(review: &ChangeReview, reason: &str, has_intent: bool) -> String {
-    let changed = review
-        .audiences
-        .iter()
-        .filter(|audience| !has_intent && audience.before != audience.after);
+/// What a pending schedule shows on its flag. `summary` is of that flag's part of the change, because a reader may see no other.
+pub fn schedule_description(
+    review: &ChangeReview,
+    schedule: &Schedule,
+    summary: &str,
+    reason: &str,
+) -> String {
+    let changed = review.audiences.iter().filter(|audience| {
+        schedule.intent.is_none()
+            && audience.flag == schedule.flag
+            && audience.before != audience.after
+    });
     let mut parts: Vec<String> = changed
         .map(|audience_share| {
             format!(
@@ -627,7 +638,7 @@ pub fn schedule_description(review: &ChangeReview, reason: &str, has_intent: boo
         })
         .collect();
     if parts.is_empty() {
-        parts.push(review.summary.trim_end_matches('.').to_owned());
+        parts.push(summary.trim_end_matches('.').to_owned());
     }
     parts.extend((!reason.is_empty()).then(|| reason.to_owned()));
     parts.join(". ").chars().take(1_000).collect()

@@ -547,9 +547,8 @@ impl Collector<'_> {
             ..
         } = *self;
         for stored in state.stored_in::<ChangeRecord>(environment, "") {
-            let failed_end = state
-                .failed_end(&stored.value.schedules)
-                .filter(|end| is_recent(state, end.finish_time));
+            let mut failed_ends = state.failed_ends(&stored.value.schedules);
+            failed_ends.retain(|end| is_recent(state, end.finish_time));
             let change = state.change_view(stored);
             let ended = if change.state() == Phase::Failed {
                 change.apply_time
@@ -575,14 +574,15 @@ impl Collector<'_> {
                     (Kind::FailedChange, change.comment, ended)
                 }
                 _ => {
-                    let Some(end) = failed_end else { continue };
-                    self.add(
-                        Kind::FailedChange,
-                        change.name,
-                        format!("{} was not taken back", end.flag),
-                        featureops_text::stored::detail(&end.reason),
-                        end.finish_time,
-                    );
+                    for end in failed_ends {
+                        self.add(
+                            Kind::FailedChange,
+                            change.name.clone(),
+                            format!("{} was not taken back", end.flag),
+                            featureops_text::stored::detail(&end.reason),
+                            end.finish_time,
+                        );
+                    }
 
                     continue;
                 }
