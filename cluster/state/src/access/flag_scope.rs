@@ -112,11 +112,7 @@ impl State {
             }
             C::RevertFlag(revert) => {
                 let id = key_in(&revert.name);
-                let history = self.history(&id);
-                let definition = history
-                    .newest_first()
-                    .skip_while(|version| version.flag_version > revert.to_version)
-                    .find_map(|version| version.definition)?;
+                let definition = self.definition_at(&id, revert.to_version)?;
                 Some((id, definition))
             }
             C::CreateSchedule(create) => {

@@ -68,6 +68,13 @@ impl State {
             C::SetFlag(SetFlag { flag, .. }) => flag
                 .iter()
                 .any(|flag| !self.flags_raised_by_write(id, flag).is_empty()),
+            C::RevertFlag(revert) => {
+                self.definition_at(id, revert.to_version)
+                    .is_some_and(|mut earlier| {
+                        self.keep_audience_rule(id, &mut earlier).is_err()
+                            || !self.flags_raised_by_settled(id, &earlier).is_empty()
+                    })
+            }
             C::ImportFlags(import) => self.import_raises_exposure(import, &id.0),
             C::SetEnvironment(set) => self.changes_shared_rules(&id.0, set.environment.as_ref()),
             C::SetSegment(set) => set

@@ -147,7 +147,7 @@ impl State {
 
     /// Gives an earlier definition the rule of the flag's present experiment. Without it, a revert would enroll everyone.
     /// The rule of an experiment that has ended since stays gone, because nothing would remove it again.
-    pub(super) fn keep_audience_rule(&self, flag: &Key, earlier: &mut Flag) -> Result<(), Refusal> {
+    pub(crate) fn keep_audience_rule(&self, flag: &Key, earlier: &mut Flag) -> Result<(), Refusal> {
         if self.feature_level() < levels::EXACT_UNDO {
             return Ok(());
         }

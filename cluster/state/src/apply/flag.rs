@@ -109,6 +109,21 @@ impl State {
         Ok(self.flag_written(ctx, &key, Change::Archive, serves, String::new(), effects))
     }
 
+    /// The definition that a flag had at a version, if that is kept.
+    /// A version that left the definition as it was stands for the newest one that wrote it.
+    pub(crate) fn definition_at(&self, flag: &Key, flag_version: u64) -> Option<Flag> {
+        let history = self.history(flag);
+        let mut until = history
+            .newest_first()
+            .skip_while(|version| version.flag_version > flag_version)
+            .peekable();
+
+        if until.peek()?.flag_version != flag_version {
+            return None;
+        }
+        until.find_map(|version| version.definition)
+    }
+
     pub(super) fn revert_flag(
         &mut self,
         ctx: &Context,
@@ -121,25 +136,7 @@ impl State {
         };
         check_etag(&c.etag, &etag(record))?;
 
-        // A version that left the definition as it was stands for the newest one that wrote it.
-        let definition = {
-            let history = self.history(&key);
-            let mut until = history
-                .newest_first()
-                .skip_while(|version| version.flag_version > c.to_version)
-                .peekable();
-
-            let known = until
-                .peek()
-                .is_some_and(|version| version.flag_version == c.to_version);
-            if known {
-                until.find_map(|version| version.definition)
-            } else {
-                None
-            }
-        };
-
-        let Some(mut definition) = definition else {
+        let Some(mut definition) = self.definition_at(&key, c.to_version) else {
             let message = "not among the versions kept; list them with flag history";
             return not_found("to_version", c.to_version, message);
         };

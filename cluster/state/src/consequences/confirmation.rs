@@ -335,11 +335,7 @@ fn lowers(state: &State, id: &Key, new: &Flag) -> bool {
 
 fn revert_lowers(state: &State, revert: &RevertFlag) -> bool {
     let id = id_of(&revert.name);
-    let history = state.history(&id);
-    let earlier = history
-        .newest_first()
-        .skip_while(|version| version.flag_version > revert.to_version)
-        .find_map(|version| version.definition);
+    let earlier = state.definition_at(&id, revert.to_version);
     earlier.is_some_and(|flag| lowers(state, &id, &flag))
 }
 
