@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use featureops_proto::internal::person::{is_same, stored_id};
 use featureops_proto::v1;
-use featureops_terminal::failure::Failure;
+use featureops_terminal::failure::{Failure, present};
 use featureops_terminal::page::{Cell, Page};
 use featureops_terminal::session::{Session, WriteArgs, verb};
 use featureops_text::format::{count_text, key_of, plural};
@@ -116,8 +116,24 @@ pub async fn assign(
     session.writer(write)?.write(request).await
 }
 
-/// For a dry run that cannot rehearse an assignment, because its flag does not exist yet. An empty name is no team.
-pub async fn check_exists(session: &Session, team: &str) -> Result<(), Failure> {
+/// Refuses a team that the caller could not give to the flag `key` after creating it.
+pub async fn check_choice(
+    session: &Session,
+    team: &str,
+    key: &str,
+    write: &WriteArgs,
+) -> Result<(), Failure> {
+    check_exists(session, team).await?;
+    let mut rehearsal = write.clone();
+    rehearsal.dry_run = true;
+
+    // The node looks for the flag only after it has allowed the choice.
+    let flags = vec![key.to_owned()];
+    present(assign(session, team, flags, String::new(), &rehearsal).await).map(drop)
+}
+
+/// An empty name is no team.
+async fn check_exists(session: &Session, team: &str) -> Result<(), Failure> {
     let all = session.read(v1::ListTeamsRequest {}).await?.teams;
     let known: Vec<&str> = all
         .iter()

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::log::{AssignTeam, Refusal};
-use featureops_proto::v1::Team;
 use featureops_proto::v1::token::Role;
+use featureops_proto::v1::{Principal, Team};
 
 use super::{Context, Outcome, done, invalid, not_found, not_permitted};
 use crate::State;
@@ -38,17 +38,22 @@ impl State {
             .collect()
     }
 
-    /// Whether a flag's creator may still choose its team: it has none, or has just gone to one of theirs by default.
-    fn is_choice_open(&self, ctx: &Context, flag: &str) -> bool {
-        if self.feature_level() < levels::APPROVAL_BY_EFFECT {
-            return true;
+    /// Whether someone may still give a flag to this team of theirs, as its creator: it has no team, or has just gone to one of
+    /// theirs by default. A key that does not exist yet counts as theirs.
+    #[must_use]
+    pub fn may_choose_team(&self, who: &Principal, flag: &str, team: &str, now_ms: i64) -> bool {
+        let first = self.records_of_key(flag).next();
+        if first.is_some_and(|record| record.creator != who.id) {
+            return false;
         }
-        let teams = self.teams_of(&ctx.principal);
+        let teams = self.teams_of(who);
 
-        self.records_of_key(flag).all(|record| {
-            let is_new = ctx.now_ms.saturating_sub(record.create_ms) <= CHOICE_MS;
-            record.team.is_empty() || (is_new && teams.contains(&record.team))
-        })
+        let is_open = self.feature_level() < levels::APPROVAL_BY_EFFECT
+            || self.records_of_key(flag).all(|record| {
+                let is_new = now_ms.saturating_sub(record.create_ms) <= CHOICE_MS;
+                record.team.is_empty() || (is_new && teams.contains(&record.team))
+            });
+        is_open && teams.iter().any(|own| own == team)
     }
 
     pub(super) fn assign_team(
@@ -68,27 +73,30 @@ impl State {
         }
 
         let is_admin = self.may(who, Role::Admin, &key("", ""));
-        let is_own_team = self.teams_of(who).contains(&c.team);
         let mut records = Vec::<Key>::new();
         let mut changed = 0;
         for flag in &keys {
-            let Some(first) = self.records_of_key(flag).next() else {
+            // A missing key is judged as if the caller had created it, so that a dry run can come before the flag.
+            let is_missing = self.team_of(flag).is_none();
+            let present = self.team_after_request(who, flag);
+            let is_first_choice = self.may_choose_team(who, flag, &c.team, ctx.now_ms);
+            let is_allowed =
+                is_admin || is_first_choice || present == c.team || self.reviews_for(who, &present);
+
+            if is_missing && (is_allowed || self.is_below_current_level()) {
                 return not_found("flags", flag, "no environment has this flag");
-            };
-            let is_first_choice =
-                is_own_team && first.creator == who.id && self.is_choice_open(ctx, flag);
-            if !(is_admin
-                || is_first_choice
-                || first.team == c.team
-                || self.reviews_for(who, &first.team))
-            {
-                let message =
-                    "only an admin or a reviewer of its present team can change this flag's team";
+            }
+            if !is_allowed {
+                let message = if is_missing {
+                    "a new flag can go only to a team of its creator; leave out the team, or ask an admin"
+                } else {
+                    "only an admin or a reviewer of its present team can change this flag's team"
+                };
                 return not_permitted("flags", flag, message);
             }
 
-            changed += u64::from(first.team != c.team);
-            if is_first_choice || first.team != c.team {
+            changed += u64::from(present != c.team);
+            if is_first_choice || present != c.team {
                 records.extend(
                     self.records_of_key(flag)
                         .map(|record| key(&record.environment, flag)),

@@ -308,6 +308,12 @@ pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> 
     let flag = new_flag(&args)?;
     let key = key_of(&args.key);
     let id = args.write.id()?;
+    let mut team_write = args.write.clone();
+    team_write.request.request_id = Some(format!("{id:.120}.team"));
+    if let Some(team) = &args.team {
+        crate::team::check_choice(session, team, key, &team_write).await?;
+    }
+
     let mut created = Vec::new();
     let mut pending = Vec::new();
     let mut present = Vec::new();
@@ -369,13 +375,13 @@ pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> 
         )));
     }
 
-    if let Some(team) = args.team.as_ref().filter(|_| args.write.dry_run) {
-        crate::team::check_exists(session, team).await?;
-    } else if let Some(team) = &args.team {
-        let mut write = args.write.clone();
-        write.request.request_id = Some(format!("{id:.120}.team"));
-        let assigned =
-            crate::team::assign(session, team, vec![key.to_owned()], String::new(), &write).await;
+    let is_only_requested = created.is_empty() && present.is_empty();
+    if let Some(team) = &args.team
+        && !args.write.dry_run
+        && !is_only_requested
+    {
+        let flags = vec![key.to_owned()];
+        let assigned = crate::team::assign(session, team, flags, String::new(), &team_write).await;
         assigned.map_err(|failure| {
             failure.note("the flag was created; give it a team with 'featureops team assign'")
         })?;
@@ -399,6 +405,10 @@ pub async fn create(session: &Session, args: CreateArgs) -> Result<(), Failure> 
 
         for (tone, text, places) in lines.into_iter().filter(|(.., places)| !places.is_empty()) {
             page.line(tone, format!("{text} {}", places.join(", ")));
+        }
+        if args.team.is_some() && is_only_requested {
+            let advice = "--team has no effect on a request; run 'featureops team assign' once the flag exists";
+            page.line(Tone::Warn, advice);
         }
     })
 }

@@ -360,9 +360,9 @@ impl Access {
     }
 
     fn check(&self, rule: &Rule, grant: &Grant, now: Now) -> Result<(), Status> {
-        // Where the request names its environment, the check of its scope looks at the role there.
-        let is_named = matches!(rule.at, rules::At::Names(_));
-        if !(is_named && grant.has_somewhere(rule.roles)) {
+        // Where the request names its environment, the check of its scope looks at the role there. Otherwise its handler may.
+        let is_checked_later = matches!(rule.at, rules::At::Names(_) | rules::At::Anywhere);
+        if !(is_checked_later && grant.has_somewhere(rule.roles)) {
             check_roles(rule, grant)?;
         }
         let (bucket, rate, what): (&Mutex<Bucket>, _, _) = match rule.kind() {

@@ -1,7 +1,7 @@
 //! The table: what each way in takes. What is not in it is not there, so a method that is forgotten is closed, and a test that
 //! walks every service fails until somebody has decided.
 
-use At::{Handler, Listed, Names, Nothing, Whole};
+use At::{Anywhere, Handler, Listed, Names, Nothing, Whole};
 use Flags::{All, Any, ByName, In};
 use featureops_proto::v1::token::Role::{
     self, Admin, Agent, Approve, Backup, Browser, Edit, Evaluate, Load, Member, Operate, Relay,
@@ -43,6 +43,8 @@ pub enum At {
     Whole,
     /// In these fields: a resource's name, or an environment's. Each must be of the token's scope.
     Names(&'static [&'static str]),
+    /// It is about all of them, but its handler allows a part of it to a token with a scope, or with the role in a single one.
+    Anywhere,
     /// It lists, and its handler leaves out what is beyond the scope.
     Listed,
     /// Its handler looks, for there are many requests in one, or no time for a second look.
@@ -311,7 +313,10 @@ const METHODS: &[(&str, &[(&str, Rule)])] = &[
             ("SetTeam", ADMIN),
             ("DeleteTeam", ADMIN),
             // The state machine knows who may move each flag.
-            ("AssignTeam", rule(&[Edit, Approve, Member], Whole, All)),
+            (
+                "AssignTeam",
+                rule(&[Edit, Approve, Member], Anywhere, Flags::Left),
+            ),
         ],
     ),
     (
@@ -698,10 +703,15 @@ const PUBLIC_SERVICES: &[&str] = &[
 /// Whether a role in any one environment lets a token call a method in all that it views. Its changes then wait for approval.
 #[must_use]
 pub fn is_request(path: &str) -> bool {
-    let method = path.strip_prefix("/featureops.v1.ChangeService/");
     matches!(
-        method,
-        Some("SubmitChange" | "RefreshChange" | "CancelChange" | "CommentOnChange")
+        path.strip_prefix("/featureops.v1."),
+        Some(
+            "ChangeService/SubmitChange"
+                | "ChangeService/RefreshChange"
+                | "ChangeService/CancelChange"
+                | "ChangeService/CommentOnChange"
+                | "AskService/ApplyPlan"
+        )
     )
 }
 

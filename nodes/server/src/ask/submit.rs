@@ -26,13 +26,20 @@ fn is_trip(step: &AskStep) -> bool {
     matches!(step.request, Some(Operation::TripFlag(_)))
 }
 
-/// A kill switch never waits.
+/// A kill switch never waits. Whoever edits only in another environment can but ask, also where no approval is required.
 pub fn needs_review(caller: &Caller, plan: &AskPlan) -> bool {
-    caller
-        .host
-        .replica
-        .read(|state| state.requires_approval(&caller.environment))
-        && !plan.steps.iter().any(is_trip)
+    let flag = (caller.environment.clone(), plan.flag.clone());
+    let (is_required, may_request) = caller.host.replica.read(|state| {
+        (
+            state.requires_approval(&caller.environment),
+            state.may_request(&caller.principal, &flag),
+        )
+    });
+    let can_only_ask = may_request
+        && caller.may_call("FlagService/SetFlag").is_err()
+        && super::apply::authorize(caller, plan).is_err();
+
+    (is_required || can_only_ask) && !plan.steps.iter().any(is_trip)
 }
 
 /// All but trips and announcements. The same request id gives the same name.

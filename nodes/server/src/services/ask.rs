@@ -51,7 +51,8 @@ impl AskService for Asks {
         };
         let caller = match plan.environment.as_str() {
             "" => caller,
-            named => caller.moved_to(named, "AskService/ApplyPlan")?,
+            // Each step takes the role of its own method there, or becomes a request.
+            named => caller.moved_to(named, "AskService/Ask")?,
         };
 
         if !request.request_approval {

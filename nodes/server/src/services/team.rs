@@ -4,14 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use featureops_api::rpc::team_service_server::TeamService;
+use featureops_core::access::grant::Grant;
+use featureops_core::access::{check_roles, rules};
 use featureops_core::request::{Reply, required};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
 use featureops_proto::internal::person::stored_id;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{AssignTeam, Done};
-use featureops_proto::v1::{self, Team};
+use featureops_proto::v1::{self, Principal, Team};
 use featureops_serving::host::Host;
+use featureops_serving::transport::scope;
 use featureops_state::State;
 use featureops_state::store::{
     CLUSTER, Stored, delete_record, parse_record_name, put_record, record_name,
@@ -20,6 +23,8 @@ use featureops_state::teams::GROUP;
 use tonic::{Request, Response, Status};
 
 use super::sight::Sight;
+
+const ASSIGN_PATH: &str = "/featureops.v1.TeamService/AssignTeam";
 
 pub(crate) struct Teams(pub Arc<Host>);
 
@@ -77,6 +82,31 @@ fn teams(state: &State, sight: Sight<'_>) -> Vec<Team> {
     };
 
     state.stored_in(CLUSTER, "").map(shown).collect()
+}
+
+/// A flag has one team in all environments. So a token that does not reach all of them only chooses the team of its own new flags.
+fn check_reach(
+    state: &State,
+    grant: &Grant,
+    who: &Principal,
+    assign: &AssignTeam,
+) -> Result<(), Status> {
+    let has_role = rules::of(ASSIGN_PATH).map_or(Ok(()), |rule| check_roles(rule, grant));
+    if has_role.is_ok() && !grant.is_scoped() {
+        return Ok(());
+    }
+
+    // A retry finds the flag with its team already.
+    let is_choice = |flag: &String| {
+        grant.covers_flag(flag)
+            && (state.may_choose_team(who, flag, &assign.team, state.log_time_ms())
+                || (state.team_of(flag) == Some(assign.team.as_str())
+                    && state.teams_of(who).contains(&assign.team)))
+    };
+    if assign.owner.is_empty() && !assign.flags.is_empty() && assign.flags.iter().all(is_choice) {
+        return Ok(());
+    }
+    has_role.and(Err(scope::whole(grant)))
 }
 
 #[tonic::async_trait]
@@ -160,7 +190,15 @@ impl TeamService for Teams {
         if !team.is_empty() {
             featureops_proto::check_id(&team).map_err(refusal::bad_name("team"))?;
         }
-        let command = Command::AssignTeam(AssignTeam { team, flags, owner });
+        let assign = AssignTeam { team, flags, owner };
+        if let Some(grant) = &from.grant {
+            let who = self.0.principal(&from)?;
+            self.0
+                .replica
+                .read(|state| check_reach(state, grant, &who, &assign))?;
+        }
+
+        let command = Command::AssignTeam(assign);
         let answer = |_: &State, done: &Done| {
             Some(v1::AssignTeamResponse {
                 changed: done.version as u32,

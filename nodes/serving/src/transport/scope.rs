@@ -33,7 +33,7 @@ pub async fn check(State(host): State<Arc<Host>>, request: Request, next: Next) 
         return next.run(request).await;
     };
     let fields = match rule.at {
-        At::Nothing | At::Listed | At::Handler => return next.run(request).await,
+        At::Nothing | At::Anywhere | At::Listed | At::Handler => return next.run(request).await,
         At::Whole if grant.is_scoped() => {
             host.note_refusal(&grant, request.uri().path(), &[], &whole(&grant));
             return refused(whole(&grant));
@@ -80,7 +80,9 @@ fn refused(status: Status) -> Response {
     status.into_http()
 }
 
-fn whole(grant: &Grant) -> Status {
+/// Refuses a token with a scope a request that is about all environments.
+#[must_use]
+pub fn whole(grant: &Grant) -> Status {
     refusal::permission_denied(
         "OUT_OF_SCOPE",
         format!(
