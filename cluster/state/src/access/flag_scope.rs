@@ -12,7 +12,9 @@ use featureops_proto::v1::{Flag, Principal, schedule};
 use crate::State;
 use crate::access::changes::part;
 use crate::apply::{described, not_permitted};
+use crate::standing::{Reason, Standing, Subject};
 use crate::state::{Key, key};
+use crate::traffic::HoldEnd;
 
 /// Stands for a flag or an experiment that the caller may not see.
 const HIDDEN: &str = "<hidden>";
@@ -35,6 +37,25 @@ fn without_ids(text: &str, is_hidden: impl Fn(&str) -> bool) -> String {
         }
     }
     result
+}
+
+impl Standing {
+    /// For a reader who sees only the flags with a prefix. A schedule can wait for a hold on another flag of its change.
+    pub fn hide_other_flags(&mut self, prefix: &str) {
+        if self.subject != Subject::Schedule {
+            return;
+        }
+        for reason in &mut self.reasons {
+            if let Reason::Held { flag, by } | Reason::Overdue { flag, by } = reason
+                && !flag.starts_with(prefix)
+            {
+                HIDDEN.clone_into(flag);
+                if let HoldEnd::PrerequisiteMet(required) = &mut by.end {
+                    HIDDEN.clone_into(required);
+                }
+            }
+        }
+    }
 }
 
 impl State {

@@ -438,6 +438,9 @@ pub fn entries(state: &State, environment: &str, prefix: &str) -> Vec<Entry> {
         prefix.is_empty()
             || (!flags.is_empty() && flags.iter().all(|flag| flag.starts_with(prefix)))
     });
+    for standing in &mut standings {
+        standing.hide_other_flags(prefix);
+    }
 
     state.add_size_reasons(standings.iter_mut());
 

@@ -11,7 +11,7 @@ use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::{
     CancelScheduleRequest, ChangeRequest, Condition, CreateScheduleRequest, Flag, Schedule,
-    ScheduleIntent, ScheduledChange, principal, schedule,
+    ScheduleIntent, ScheduledChange, schedule,
 };
 use featureops_proto::{Collection, unix_ms};
 use featureops_state::State;

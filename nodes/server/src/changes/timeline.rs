@@ -20,6 +20,7 @@ use featureops_text::words;
 
 use super::evidence::note_left_out;
 use crate::consequences::kept_rules::{self, Origin};
+use crate::services::sight::Sight;
 
 const MAX_AUDIENCES: usize = 20;
 const MAX_VALUES: usize = 3;
@@ -139,11 +140,13 @@ pub fn waits<'a>(
     state: &State,
     environment: &str,
     flags: impl Iterator<Item = &'a str>,
+    sight: Sight<'_>,
 ) -> BTreeMap<String, String> {
     BTreeSet::from_iter(flags)
         .into_iter()
         .flat_map(|flag| state.flag_schedule_standings(environment, flag))
-        .filter_map(|standing| {
+        .filter_map(|mut standing| {
+            standing.hide_other_flags(sight.prefix());
             let wait = standing_text::schedule_wait(&standing)?;
             Some((standing.name, wait))
         })
@@ -151,9 +154,14 @@ pub fn waits<'a>(
 }
 
 /// Says in each step's title whether it waits. That changes with time, so no stored review has it.
-pub fn add_waits(timeline: &mut [TimelineStep], state: &State, environment: &str) {
+pub fn add_waits(
+    timeline: &mut [TimelineStep],
+    state: &State,
+    environment: &str,
+    sight: Sight<'_>,
+) {
     let flags = timeline.iter().map(|step| step.flag.as_str());
-    let waits = waits(state, environment, flags);
+    let waits = waits(state, environment, flags, sight);
     for step in timeline {
         if let Some(wait) = waits.get(&step.schedule) {
             step.title = format!("{}; {wait}", step.title);
@@ -477,7 +485,13 @@ fn drop_cancelled_ends(
 }
 
 /// Replaces a stored timeline with today's, which has the steps that others have scheduled since.
-pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, record: &ChangeRecord) {
+pub fn update(
+    change: &mut ChangeRequest,
+    state: &State,
+    environment: &str,
+    record: &ChangeRecord,
+    sight: Sight<'_>,
+) {
     drop_cancelled_ends(change, state, environment, record);
     let Some(mut review) = change.review.clone() else {
         return;
@@ -516,6 +530,6 @@ pub fn update(change: &mut ChangeRequest, state: &State, environment: &str, reco
 
     note_left_out(&mut review, "timeline", &left_out);
     review.timeline = today.timeline;
-    add_waits(&mut review.timeline, state, environment);
+    add_waits(&mut review.timeline, state, environment, sight);
     change.review = Some(review);
 }

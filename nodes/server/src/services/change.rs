@@ -297,7 +297,13 @@ impl ChangeService for Changes {
         super::report(&self.0, move |host| {
             let mut state = host.replica.copy();
             let mut change = with_comments(&state, stored.clone());
-            changes::timeline::update(&mut change, &state, &stored.environment, &stored.value);
+            changes::timeline::update(
+                &mut change,
+                &state,
+                &stored.environment,
+                &stored.value,
+                caller.sight(),
+            );
             if change.state() == change_request::State::Pending {
                 crate::consequences::review::update(
                     &caller,

@@ -33,7 +33,7 @@ use crate::services::{get, written};
 pub struct Schedules(pub Arc<Host>);
 
 /// Says of each pending schedule that it will fail for lack of rights, or else why it waits.
-fn add_reasons(schedules: &mut [Schedule], state: &State, environment: &str) {
+fn add_reasons(schedules: &mut [Schedule], state: &State, environment: &str, sight: Sight<'_>) {
     let pending = schedules
         .iter()
         .filter(|schedule| schedule.state() == Phase::Pending);
@@ -41,6 +41,7 @@ fn add_reasons(schedules: &mut [Schedule], state: &State, environment: &str) {
         state,
         environment,
         pending.map(|schedule| schedule.flag.as_str()),
+        sight,
     );
 
     for schedule in schedules {
@@ -167,10 +168,11 @@ impl ScheduleService for Schedules {
             |schedule| id_of(&schedule.name, Collection::Schedules).to_owned(),
             |schedule| super::sees(&extensions, &schedule.flag),
         );
+        let sight = Sight::of(&extensions);
         self.0.replica.read(|state| {
-            add_reasons(&mut schedules, state, environment);
+            add_reasons(&mut schedules, state, environment, sight);
             for schedule in &mut schedules {
-                Sight::of(&extensions).schedule(state, schedule);
+                sight.schedule(state, schedule);
             }
         });
 
@@ -190,7 +192,7 @@ impl ScheduleService for Schedules {
                 .await?;
             self.0
                 .replica
-                .read(|state| add_waits(&mut timeline, state, environment));
+                .read(|state| add_waits(&mut timeline, state, environment, sight));
         }
 
         Ok(Response::new(ListSchedulesResponse {

@@ -38,6 +38,11 @@ impl<'a> Sight<'a> {
         self.0.is_some()
     }
 
+    /// What the keys of the flags in sight start with.
+    pub fn prefix(self) -> &'a str {
+        self.0.map_or("", |grant| grant.flag_prefix())
+    }
+
     /// Takes a flag's key or its name.
     pub fn sees(self, flag: &str) -> bool {
         self.0.is_none_or(|grant| grant.covers_flag(flag))
