@@ -14,6 +14,7 @@ use featureops_terminal::recording::Recording;
 use featureops_terminal::session::{Session, WriteArgs, principal_text, rehearsed};
 use featureops_terminal::settings::Output;
 use featureops_text::format::{key_of, word_of};
+use featureops_text::span::moment_text;
 use featureops_text::words;
 
 use crate::listing::{MAX_LISTED, note_older_changes, read_pages};
@@ -402,6 +403,13 @@ async fn policy(
         }
     };
 
+    // The policy cancels nothing that is scheduled already.
+    let mut scheduled = v1::ListSchedulesResponse::default();
+    if require_approval == Some(true) {
+        let filters = v1::ListSchedulesRequest::default();
+        scheduled = read_pages(session, MAX_LISTED, 200, filters).await?;
+    }
+
     session.show(&policy, |page| {
         let verb = if policy.require_approval {
             "requires"
@@ -413,6 +421,18 @@ async fn policy(
             Tone::Plain,
             format!("{} {verb} approval", session.settings.environment),
         );
+        for schedule in &scheduled.schedules {
+            let id = key_of(&schedule.name);
+            let when = moment_text(schedule.time.as_ref());
+            let what = crate::schedule::what(schedule);
+            page.line(
+                Tone::Warn,
+                format!(
+                    "the schedule {id} of {} still runs at {when}, without a new approval: {what}",
+                    schedule.flag
+                ),
+            );
+        }
 
         rehearsed(page, write);
     })
