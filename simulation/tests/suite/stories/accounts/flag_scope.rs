@@ -46,6 +46,11 @@ const COMPANY: &[&str] = &[
     "flag on aardvark-4 --at +2d",
     "change submit --id close --request-approval --reason Closing -- flag off cart",
     "change submit --id other --request-approval --reason Closing -- flag off aardvark",
+    "flag create cart-sale",
+    "flag create aardvark-5",
+    r#"change submit --id joint --reason Sale --at +2d -- flag on cart-sale + flag on aardvark-5 --for 'plan = "alpaca"'"#,
+    "change submit --id edits --reason Sale --at +3d -- flag set cart-sale --update --description Sale + flag set aardvark-5 --update --description alpaca",
+    "trip aardvark-5 --reason Errors",
     "team set shop --member tuner",
     "team assign shop --flag aardvark",
 ];
@@ -65,6 +70,8 @@ const RESOURCES: &[&str] = &[
     "experiments/alpaca",
     "changes/close",
     "changes/other",
+    "changes/joint",
+    "flags/cart-sale",
     "decisions/1",
 ];
 
@@ -291,7 +298,8 @@ fn no_answer_warning_or_refusal_names_another_flag() {
         }
 
         attempt("ask 'disable cart' --plan-only");
-        attempt("status");
+        assert_says(&attempt("status"), "the kill switch of <hidden> is on");
+        attempt("schedule list --flag cart-sale");
         attempt("flag off cart --dry-run");
         attempt("change submit --id mine --request-approval --reason Closing -- flag off cart");
         attempt("change show mine");
@@ -356,6 +364,54 @@ fn only_a_reader_who_sees_the_other_flag_is_told_that_it_failed_a_schedule() {
             assert_eq!(leak(method, &narrowed), None);
         }
     });
+}
+
+/// What the holder of a limited token can do to their part of a joint change. `PART` stands for its first schedule.
+const WRITES_OF_ONE_PART: &[&str] = &[
+    "flag archive cart",
+    "flag off cart",
+    "flag on cart --share 5%",
+    "trip cart --reason Errors",
+    "experiment run cart --metric buy",
+    "schedule cancel PART",
+    "change cancel joint",
+];
+
+#[test]
+fn no_write_of_a_limited_token_cancels_another_flags_launch_or_keeps_it_on() {
+    for write in WRITES_OF_ONE_PART {
+        for option in ["--at", "--until"] {
+            Story::play(1, |story| {
+                let admin = story.operator().invite("admin", "--role admin");
+                let tuner = admin.invite("tuner", LIMITED);
+                admin.run("flag create cart");
+                admin.run("flag create aardvark");
+                let time = format!("{option} {}", story.now_ms() / 1_000 + 3_600);
+                let parts = match option {
+                    "--at" => format!("{time} -- flag on cart + flag on aardvark"),
+                    _ => format!("-- flag on cart {time} + flag on aardvark {time}"),
+                };
+                admin.run(&format!("change submit --id joint --reason Sale {parts}"));
+
+                let own = tuner.json("schedule list --flag cart");
+                let line = write.replace("PART", own["schedules"][0]["name"].as_str().unwrap());
+                let output = tuner.confirming().attempt(&line);
+                assert_eq!(leak(&line, &(output.stdout + &output.stderr)), None);
+                let other = admin.json("schedule list --flag aardvark");
+                assert_eq!(other["schedules"][0]["state"], "PENDING", "{line}");
+
+                story.skip(2 * HOUR);
+                story.wait(MINUTE);
+                let has_flag = users_with(&admin, "aardvark", 10) > 0;
+                if option == "--until" {
+                    assert!(!has_flag, "{line}");
+                } else if !has_flag {
+                    // A launch applies whole, so it may wait or fail. Its other teams are told.
+                    assert_says(&admin.run("status"), "aardvark");
+                }
+            });
+        }
+    }
 }
 
 fn cart_requiring(flags: &[&str]) -> v1::Flag {

@@ -9,6 +9,7 @@ mod one_person;
 mod own_password;
 mod rights;
 mod sessions;
+mod verdicts;
 
 use featureops_proto::v1;
 use featureops_server::config::NodeConfig;
