@@ -138,10 +138,11 @@ fn every_creator_chooses_one_of_their_teams_or_is_refused_before_the_flag_exists
         "--role edit --flags pins",
     ] {
         play(|_, admin, _| {
-            let creator = admin.invite("noor", rights).working_in("staging");
-            let admin = admin.working_in("staging");
+            let noor = admin.invite("noor", rights);
             admin.run("team set maps --member noor");
             admin.run("team set routes --member noor");
+            let creator = noor.working_in("staging");
+            let admin = admin.working_in("staging");
 
             for option in ["--dry-run", ""] {
                 let refused = creator.attempt(&format!("flag create pins --team chat {option}"));
@@ -158,7 +159,7 @@ fn every_creator_chooses_one_of_their_teams_or_is_refused_before_the_flag_exists
                 "team assign maps --flag pins",
                 "team assign routes --flag tiles",
             ] {
-                assert_eq!(creator.attempt(line).exit_code, NOT_PERMITTED, "{rights}");
+                assert_eq!(noor.attempt(line).exit_code, NOT_PERMITTED, "{rights}");
             }
         });
     }
