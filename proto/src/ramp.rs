@@ -9,6 +9,14 @@ fn seconds(time: Option<Timestamp>) -> i64 {
 }
 
 impl Ramp {
+    /// Whether two ramps are the same one, and so share a clock. Their rules, their ends and their final shares may differ.
+    #[must_use]
+    pub fn starts_like(&self, other: &Self) -> bool {
+        self.variant == other.variant
+            && self.start_time == other.start_time
+            && self.start_basis_points == other.start_basis_points
+    }
+
     /// How many seconds earlier holds have put the ramp behind its dates.
     #[must_use]
     pub fn delay_seconds(&self) -> i64 {

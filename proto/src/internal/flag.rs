@@ -110,18 +110,12 @@ pub fn clear_clocks(rules: &mut [Rule]) {
     }
 }
 
-/// Gives each ramp the clock that it has in `present`. It is the same ramp if it starts alike, and has the same id or audience.
+/// Gives each ramp the clock that it has in `present`. Of several that start alike, that with its id or audience counts first.
 pub fn keep_clocks(definition: &mut Flag, present: &Flag) {
     for rule in &mut definition.rules {
         let Some(Serve::Ramp(ramp)) = &mut rule.serve else {
             continue;
         };
-        let starts_alike = |known: &&Ramp| {
-            known.variant == ramp.variant
-                && known.start_time == ramp.start_time
-                && known.start_basis_points == ramp.start_basis_points
-        };
-
         let by_id = present.rules.iter().filter(|old| old.id == rule.id);
         let by_audience = present
             .rules
@@ -129,8 +123,9 @@ pub fn keep_clocks(definition: &mut Flag, present: &Flag) {
             .filter(|old| old.conditions == rule.conditions);
         let known = by_id
             .chain(by_audience)
+            .chain(&present.rules)
             .filter_map(ramp_of)
-            .find(starts_alike);
+            .find(|known| known.starts_like(ramp));
         if let Some(known) = known {
             ramp.clock = known.clock;
         }

@@ -657,7 +657,11 @@ impl State {
                 let Some(flag) = c.flag.as_ref().filter(|flag| flag.name == name) else {
                     return invalid("flag.name", "", "is not the schedule's flag");
                 };
-                if flag.disabled && self.is_launch(&c.name) {
+                // A launch that a later switch-off has passed writes the rules that the flag keeps while it is off.
+                if flag.disabled
+                    && self.is_launch(&c.name)
+                    && (self.is_below_current_level() || !self.was_passed(record))
+                {
                     let message = "the flag has been turned off since this was scheduled, so nobody would have got it; turn the flag on, and make the change again";
                     return wrong_state("", "", message);
                 }

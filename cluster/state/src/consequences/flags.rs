@@ -1,6 +1,6 @@
 //! What a write does to a flag's rollout, its guardrails, and the parts of its definition that the write did not name.
 
-use featureops_proto::internal::flag::{off_variant, on_variant};
+use featureops_proto::internal::flag::{off_variant, on_variant, ramp_of};
 use featureops_proto::internal::targeting::has_idle_prerequisites;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{FlagRecord, MetricRecord};
@@ -18,6 +18,7 @@ use crate::guards::{rollouts, shares};
 use crate::learning::USAGE;
 use crate::replay::levels;
 use crate::state::key;
+use crate::traffic::Mover;
 
 /// The days, today included, in which an evaluation shows that a flag is in use.
 pub const USAGE_DAYS: i64 = 7;
@@ -37,8 +38,9 @@ pub(super) fn compare(
         of_flag.extend(archived_in_use(state, &old.record, record));
         of_flag.extend(guardrails(old, new));
         of_flag.extend(safe_variant(old, new, state.log_time_ms()));
-        of_flag.extend(ended_pause(old, new, named));
-        of_flag.extend(dropped_rollback(old, new, named));
+        let frees_ramp = releases_ramp(state, &old.record, record);
+        of_flag.extend(ended_pause(old, new, named, frees_ramp));
+        of_flag.extend(dropped_rollback(old, new, named, frees_ramp));
         of_flag.extend(hidden_from_clients(old, new));
         of_flag.extend(released_holdouts(&old.record, record, named));
         of_flag.extend(removed_targeting(&old.record, record, named));
@@ -286,16 +288,44 @@ fn safe_variant(old: &FlagPicture, new: &FlagPicture, now_ms: i64) -> Option<Kin
         })
 }
 
-fn ended_pause(old: &FlagPicture, new: &FlagPicture, named: Named) -> Option<Kind> {
-    let is_meant = named.rollout || named.decision || named.kill_switch;
-    let is_served = live(&new.record).is_some_and(|flag| !flag.disabled);
-
-    (old.is_held && !new.is_held && is_served && goes_on(old, new) && !is_meant)
-        .then_some(Kind::GuardrailPauseEnded)
+/// Whether a ramp stood still before the write, and nothing holds it afterwards.
+fn releases_ramp(state: &State, old: &FlagRecord, new: &FlagRecord) -> bool {
+    let Some((before, after)) = live(old).zip(live(new)) else {
+        return false;
+    };
+    let mut rising = after
+        .rules
+        .iter()
+        .filter(|rule| state.is_rising_ramp(new, rule))
+        .filter_map(ramp_of);
+    let stood = rising.any(|ramp| {
+        let mut earlier = before.rules.iter().filter_map(ramp_of);
+        earlier.any(|known| known.starts_like(ramp) && known.is_stopped(state.log_time_ms()))
+    });
+    stood && !state.is_blocked(&key(&new.environment, &new.flag), Mover::Ramp)
 }
 
-/// A write that takes the variant away makes the proposal needless.
-fn dropped_rollback(old: &FlagPicture, new: &FlagPicture, named: Named) -> Option<Kind> {
+fn ended_pause(
+    old: &FlagPicture,
+    new: &FlagPicture,
+    named: Named,
+    frees_ramp: bool,
+) -> Option<Kind> {
+    let is_meant = named.decision || named.kill_switch;
+    let matters = frees_ramp || (goes_on(old, new) && !named.rollout);
+    let is_served = live(&new.record).is_some_and(|flag| !flag.disabled);
+
+    (old.is_held && !new.is_held && is_served && matters && !is_meant)
+        .then_some(Kind::GuardrailPauseEnded { frees_ramp })
+}
+
+/// A write that takes the variant away makes the proposal needless, unless a ramp goes on giving it to users.
+fn dropped_rollback(
+    old: &FlagPicture,
+    new: &FlagPicture,
+    named: Named,
+    frees_ramp: bool,
+) -> Option<Kind> {
     let mut proposed = old.proposed_rollbacks.iter();
     let decision = *proposed.find(|number| !new.proposed_rollbacks.contains(number))?;
     let (before, after) = live(&old.record).zip(live(&new.record))?;
@@ -304,10 +334,13 @@ fn dropped_rollback(old: &FlagPicture, new: &FlagPicture, named: Named) -> Optio
         && !goes_on(old, new)
         && before.default_variant == after.default_variant
         && !(rollouts::active(&old.record).is_some() && is_completed(&new.record));
-    let is_needless = after.disabled || is_rolled_back(&new.record) || is_given_up;
+    let is_needless = after.disabled || is_rolled_back(&new.record) || (is_given_up && !frees_ramp);
     let is_meant = named.decision || named.kill_switch;
 
-    (!is_needless && !is_meant).then_some(Kind::RollbackDropped { decision })
+    (!is_needless && !is_meant).then_some(Kind::RollbackDropped {
+        decision,
+        frees_ramp,
+    })
 }
 
 /// An experiment reports this as users who move.

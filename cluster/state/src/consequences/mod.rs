@@ -106,10 +106,15 @@ pub enum Kind {
     },
     /// The protection level no longer lets guardrails act by themselves.
     GuardrailsDisarmed,
-    GuardrailPauseEnded,
+    GuardrailPauseEnded {
+        /// It was the last hold of a timed ramp.
+        frees_ramp: bool,
+    },
     /// The decision of this number, which proposed to take traffic from a harmful variant, no longer waits for approval.
     RollbackDropped {
         decision: u64,
+        /// It was the last hold of a timed ramp.
+        frees_ramp: bool,
     },
     /// Browsers and apps may no longer see a flag with a rollout or a ramp.
     HiddenFromClients,

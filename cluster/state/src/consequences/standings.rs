@@ -1,5 +1,8 @@
 //! What a write does to the standing of the things under way: one is gone, or has a new reason not to progress.
 
+use featureops_proto::internal::flag::ramp_of;
+
+use super::flags::live;
 use super::picture::Picture;
 use super::reach::{Named, Reach};
 use super::{Finding, Kind};
@@ -20,6 +23,7 @@ pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<F
         .standings
         .iter()
         .filter(|(id, old)| !after.standings.contains_key(*id) && ends_unasked(old, named(old)))
+        .filter(|(_, old)| !has_moved(old, before, after))
         .map(|(_, old)| finding(old, Kind::Ended(old.clone())));
 
     let worse = after.standings.iter().filter_map(|(id, new)| {
@@ -52,6 +56,25 @@ pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<F
         .chain(losing_history)
         .chain(released)
         .collect()
+}
+
+/// Whether a ramp goes on under the id of another rule.
+fn has_moved(old: &Standing, before: &Picture, after: &Picture) -> bool {
+    let id = key(part(&old.name, 1), old.flag());
+    let [Some(earlier), Some(later)] =
+        [before, after].map(|picture| live(&picture.flags.get(&id)?.record))
+    else {
+        return false;
+    };
+    let ramp_in = |rule_id: &str| ramp_of(earlier.rules.iter().find(|rule| rule.id == rule_id)?);
+    let Some(ramp) = ramp_in(part(&old.name, 5)).filter(|_| old.subject == Subject::Ramp) else {
+        return false;
+    };
+
+    later.rules.iter().any(|rule| {
+        ramp_in(&rule.id).is_none()
+            && ramp_of(rule).is_some_and(|new| new.starts_like(ramp) && !new.is_over(after.now_ms))
+    })
 }
 
 /// Whether the write has brought about a reason about the history, or has made it worse.
@@ -108,7 +131,7 @@ fn first_reason(new: &Standing) -> Option<&Reason> {
         Subject::Rollout | Subject::Experiment | Subject::Campaign => {
             matches!(
                 reason.hold(),
-                Some(Hold::Freeze | Hold::Restore | Hold::Dependent)
+                Some(Hold::Freeze | Hold::Restore | Hold::Prerequisite | Hold::Dependent)
             )
         }
         Subject::KillSwitch | Subject::Reduction | Subject::Freeze | Subject::Request => false,

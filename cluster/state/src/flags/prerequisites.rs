@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::internal::flag::{keep_clocks, serving as shown};
+use featureops_proto::internal::flag::serving as shown;
 use featureops_proto::log::{FlagRecord, Refusal};
 use featureops_proto::v1::Flag;
 
@@ -197,13 +197,7 @@ impl State {
     /// As [`Self::define`], for an undo, whose bucket maps are final.
     pub(crate) fn define_with_maps(&mut self, key: &Key, mut definition: Option<Flag>) -> Serves {
         if let Some(new) = &mut definition {
-            if let Some(present) = self
-                .flags
-                .get(key)
-                .and_then(|record| record.definition.as_ref())
-            {
-                keep_clocks(new, present);
-            }
+            self.carry_clocks(key, new);
             self.remember_splits(key, new);
             self.note_edit(key, new);
         }

@@ -246,6 +246,27 @@ impl State {
             .collect()
     }
 
+    /// A flag's finished schedules in the order in which they finished, if one of them has passed a schedule that still waits.
+    /// Otherwise none.
+    #[must_use]
+    pub fn schedules_out_of_order(&self, environment: &str, flag: &str) -> Vec<Schedule> {
+        let id = key(environment, flag);
+        let is_passed = |record: &Arc<ScheduleRecord>| {
+            time_ms(record) < self.log_time_ms() && self.was_passed(record)
+        };
+        if !self.schedules.queue_of(&id).iter().any(is_passed) {
+            return Vec::new();
+        }
+
+        let of_flag = self
+            .schedules
+            .finished()
+            .filter(|record| flag_of(record) == id);
+        let mut finished: Vec<Schedule> = of_flag.map(message).collect();
+        finished.reverse();
+        finished
+    }
+
     /// Schedules that may run now, in the order of their times: their time has come, and no hold stops them.
     /// One that may widen a rollout also waits for the stage before it.
     #[must_use]

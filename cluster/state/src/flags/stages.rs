@@ -9,7 +9,7 @@ use featureops_proto::v1::{Flag, Rule, ScheduledChange};
 use featureops_proto::{Collection, Name};
 
 use crate::State;
-use crate::access::changes::is_end;
+use crate::access::changes::{self, is_end};
 use crate::experiments::allocation::BUCKETS;
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
 use crate::guards::{GuardPlan, shares};
@@ -69,6 +69,30 @@ pub(crate) fn ends_a_change(record: &ScheduleRecord) -> bool {
         Collection::Schedules,
         &record.schedule,
     ))
+}
+
+/// Whether the `later` schedule leaves nothing of a start, whatever the flag is then: it is the start's own end, archives the flag,
+/// or overwrites every field that the start writes.
+pub(crate) fn overtakes(later: &ScheduleRecord, start: &ScheduleRecord) -> bool {
+    let is_an_end = intent_of(start).map_or_else(|| ends_a_change(start), |intent| intent.is_end);
+    if is_an_end || !serves(start) || time_ms(later) <= time_ms(start) {
+        return false;
+    }
+    if ends_a_change(later) {
+        return changes::change_of(&later.schedule) == changes::change_of(&start.schedule);
+    }
+
+    let Some(last) = change_of(later) else {
+        return true;
+    };
+    let is_overwritten = |first: &ScheduledChange| {
+        SERVING_FIELDS
+            .iter()
+            .all(|field| writes(last, field) || !writes(first, field))
+    };
+    intent_of(later).is_none()
+        && last.base.is_none()
+        && change_of(start).is_some_and(is_overwritten)
 }
 
 /// Whether a schedule only takes a variant from users. It leaves nothing that must be watched before the next stage.
@@ -177,13 +201,17 @@ impl State {
         done.filter(move |old| old.state() == Phase::Done && flag_of(old) == flag && serves(old))
     }
 
+    /// Whether a schedule that was planned for a later time ran while this one waited.
+    pub(crate) fn was_passed(&self, record: &ScheduleRecord) -> bool {
+        self.ran_meanwhile(record)
+            .any(|old| time_ms(old) > time_ms(record))
+    }
+
     /// Whether a schedule is a stage that waits for the one before it. An overtaken one does not, because it will fail.
     pub(crate) fn keeps_pace(&self, record: &ScheduleRecord) -> bool {
-        let is_overtaken = || {
-            self.ran_meanwhile(record)
-                .any(|old| time_ms(old) > time_ms(record))
-        };
-        self.is_stage(record) && !self.is_withdrawal(record) && !is_overtaken()
+        self.is_stage(record)
+            && !self.is_withdrawal(record)
+            && !self.ran_meanwhile(record).any(|old| overtakes(old, record))
     }
 
     /// Whether a schedule whose time has come is as far from a late stage before it as was planned.
@@ -212,7 +240,7 @@ impl State {
     }
 
     /// Whether a start that has missed its time lets its end run first, as in a hold. The end then overtakes the start, and
-    /// also the steps that were scheduled between the two, which would otherwise never end.
+    /// also takes back the steps that were scheduled between the two, which would otherwise never end.
     pub(crate) fn yields_to_end(&self, start: &ScheduleRecord) -> bool {
         let ends = self.passed_ends(start);
         !ends.is_empty()
@@ -228,18 +256,12 @@ impl State {
         self.passed_ends(start).iter().map(|end| time_ms(end)).min()
     }
 
-    /// The id of a later schedule of the same flag that ran while this one waited. Running this one now would undo it.
+    /// The id of a later schedule of the same flag that ran while this one waited, and has left it nothing to do.
     #[must_use]
     pub fn overtaking_schedule(&self, environment: &str, schedule: &str) -> Option<String> {
-        let record = self
-            .schedules
-            .get(&key(environment, schedule))
-            .filter(|record| serves(record))?;
-        if intent_of(record).is_some_and(|intent| intent.is_end) {
-            return None;
-        }
+        let record = self.schedules.get(&key(environment, schedule))?;
         self.ran_meanwhile(record)
-            .find(|old| time_ms(old) > time_ms(record))
+            .find(|old| overtakes(old, record))
             .map(|old| old.schedule.clone())
     }
 }

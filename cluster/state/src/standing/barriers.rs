@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use featureops_proto::log::FlagRecord;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{Condition, Prerequisite, Rule};
+use featureops_proto::v1::{Condition, Prerequisite, Rule, WeightedVariant};
 use prost_types::value::Kind;
 
 use super::Barrier;
 use crate::State;
 use crate::flags::audiences::implies;
 use crate::flags::dependency_graph::MAX_LEVELS;
+use crate::guards::shares;
 use crate::replay::levels;
 use crate::state::{Key, key};
 
@@ -37,9 +38,9 @@ impl State {
         }
 
         let mut prerequisites = flag.prerequisites.iter();
-        if let Some(unmet) = prerequisites
-            .find(|wanted| self.never_serves(environment, wanted, instead, &mut BTreeSet::new()))
-        {
+        if let Some(unmet) = prerequisites.find(|wanted| {
+            self.never_serves(environment, wanted, instead, None, &mut BTreeSet::new())
+        }) {
             return Some(Barrier::Prerequisite {
                 flag: unmet.flag.clone(),
                 variants: unmet.variants.clone(),
@@ -74,7 +75,9 @@ impl State {
             && definition
                 .into_iter()
                 .flat_map(|definition| &definition.prerequisites)
-                .any(|wanted| self.never_serves(&flag.0, wanted, instead, &mut BTreeSet::new()))
+                .any(|wanted| {
+                    self.never_serves(&flag.0, wanted, instead, None, &mut BTreeSet::new())
+                })
     }
 
     /// The barrier where one rule leaves only a segment to the experiment, and other rules take all of that segment.
@@ -174,15 +177,33 @@ impl State {
     /// Whether the other flag's definition leaves no way to serve a wanted variant, apart from overrides.
     #[must_use]
     pub fn is_never_met(&self, environment: &str, wanted: &Prerequisite) -> bool {
-        self.never_serves(environment, wanted, None, &mut BTreeSet::new())
+        self.never_serves(environment, wanted, None, None, &mut BTreeSet::new())
     }
 
+    /// Whether nobody meets a prerequisite at this time, apart from overrides. A ramp or a segment may still come to serve it.
+    pub(crate) fn is_unmet_at(
+        &self,
+        environment: &str,
+        wanted: &Prerequisite,
+        time_ms: i64,
+    ) -> bool {
+        self.never_serves(
+            environment,
+            wanted,
+            None,
+            Some(time_ms),
+            &mut BTreeSet::new(),
+        )
+    }
+
+    /// With `at_ms`, a ramp serves only its shares of that time, and a rule for an empty segment serves nobody.
     /// `asked` bounds the walk: a flag that is reached twice, or beyond the limit, counts as met.
     fn never_serves(
         &self,
         environment: &str,
         wanted: &Prerequisite,
         instead: Option<&FlagRecord>,
+        at_ms: Option<i64>,
         asked: &mut BTreeSet<String>,
     ) -> bool {
         if asked.len() >= MAX_LEVELS || !asked.insert(wanted.flag.clone()) {
@@ -210,25 +231,33 @@ impl State {
         let by_default = is_wanted(flag.default_variant());
         let mut prerequisites = flag.prerequisites.iter();
         if prerequisites
-            .any(|prerequisite| self.never_serves(environment, prerequisite, instead, asked))
+            .any(|prerequisite| self.never_serves(environment, prerequisite, instead, at_ms, asked))
         {
             return !by_default;
         }
 
-        let by_rule = |rule: &Rule| match &rule.serve {
-            None => false,
-            Some(Serve::Variant(variant)) => is_wanted(variant),
-            Some(Serve::Split(split)) => split
-                .variants
+        let has_share =
+            |part: &WeightedVariant| part.weight_basis_points > 0 && is_wanted(&part.variant);
+        let by_rule = |rule: &Rule| match (&rule.serve, at_ms) {
+            (None, _) => false,
+            (Some(Serve::Variant(variant)), _) => is_wanted(variant),
+            (Some(Serve::Split(split)), _) => split.variants.iter().any(has_share),
+            (Some(Serve::Ramp(_)), Some(time_ms)) => shares::weights(flag, rule, "", time_ms)
                 .iter()
-                .any(|part| part.weight_basis_points > 0 && is_wanted(&part.variant)),
-            Some(Serve::Ramp(ramp)) => {
+                .any(has_share),
+            (Some(Serve::Ramp(ramp)), None) => {
                 is_wanted(&ramp.variant) || is_wanted(&ramp.otherwise) || by_default
             }
         };
+        let is_for_nobody = |condition: &Condition| {
+            at_ms.is_some()
+                && self
+                    .empty_segment(environment, condition, Operator::InSegment)
+                    .is_some()
+        };
 
         for rule in &flag.rules {
-            if by_rule(rule) {
+            if by_rule(rule) && !rule.conditions.iter().any(is_for_nobody) {
                 return false;
             }
             if rule.conditions.is_empty() {

@@ -48,29 +48,30 @@ pub(super) fn is_rollback(reason: &Reason) -> bool {
     matches!(reason.hold(), Some(Hold::KillSwitch | Hold::Rollback))
 }
 
-/// A hold that keeps every user away lets no release finish.
-fn reason_of(record: &FlagRecord, active: ActiveHold) -> Reason {
-    match (active.hold, &active.end) {
-        (Hold::Archived, _) => Reason::NoUsers(Barrier::Archived),
-        (Hold::Off, _) => Reason::NoUsers(Barrier::Off),
-        (_, HoldEnd::PrerequisiteMet(required)) => {
-            let mut prerequisites = record
-                .definition
-                .iter()
-                .flat_map(|flag| &flag.prerequisites);
-            let unmet = prerequisites.find(|wanted| wanted.flag == *required);
-            Reason::NoUsers(Barrier::Prerequisite {
-                flag: required.clone(),
-                variants: unmet
-                    .map(|wanted| wanted.variants.clone())
-                    .unwrap_or_default(),
-            })
-        }
-        _ => Reason::Held {
+/// A hold that keeps every user away lets no release finish, unless it is a prerequisite that will be met without an edit of its flag.
+fn reason_of(state: &State, record: &FlagRecord, active: ActiveHold) -> Reason {
+    let barrier = match active.hold {
+        Hold::Archived => Some(Barrier::Archived),
+        Hold::Off => Some(Barrier::Off),
+        Hold::Prerequisite => record
+            .definition
+            .iter()
+            .flat_map(|flag| &flag.prerequisites)
+            .find(|wanted| state.is_never_met(&record.environment, wanted))
+            .map(|wanted| Barrier::Prerequisite {
+                flag: wanted.flag.clone(),
+                variants: wanted.variants.clone(),
+            }),
+        _ => None,
+    };
+
+    barrier.map_or_else(
+        || Reason::Held {
             flag: record.flag.clone(),
             by: active,
         },
-    }
+        Reason::NoUsers,
+    )
 }
 
 impl State {
@@ -110,7 +111,7 @@ impl State {
     pub(super) fn held_reasons(&self, record: &FlagRecord, mover: Mover) -> Vec<Reason> {
         self.holds_against(&record.environment, &record.flag, mover)
             .into_iter()
-            .map(|active| reason_of(record, active))
+            .map(|active| reason_of(self, record, active))
             .collect()
     }
 }

@@ -93,11 +93,11 @@ pub enum Reason {
         used_bytes: u64,
         max_bytes: u64,
     },
-    /// The later schedule with this id has run, and this one would undo it.
+    /// The later schedule with this id has run, and has left this one nothing to do.
     Overtaken {
         by: String,
     },
-    /// The later schedule with this id runs while a freeze still holds this one.
+    /// The later schedule with this id overtakes this one while a freeze still holds it.
     MissedInFreeze {
         until_ms: i64,
         by: String,

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use featureops_proto::internal::flag::{FIELDS, Kind};
 use featureops_proto::internal::targeting::edits;
 use featureops_proto::log::{FlagRecord, ScheduleRecord};
 use featureops_proto::v1::edit_flag_request::Edit;
@@ -11,9 +10,8 @@ use featureops_proto::{Collection, Name};
 
 use super::{Barrier, Reason, Standing, Subject};
 use crate::State;
-use crate::access::changes::change_of;
 use crate::flags::schedules::{flag_of, intent_of, time_ms};
-use crate::flags::stages::{ends_a_change, is_launch};
+use crate::flags::stages::{ends_a_change, is_launch, overtakes};
 use crate::state::key;
 use crate::traffic::{ActiveHold, Hold, HoldEnd};
 
@@ -23,26 +21,6 @@ fn action_of(record: &ScheduleRecord) -> Option<&Action> {
 
 fn archives(record: &ScheduleRecord) -> bool {
     matches!(action_of(record), Some(Action::Archive(_)))
-}
-
-fn only_labels(record: &ScheduleRecord) -> bool {
-    let is_label = |path: &String| {
-        FIELDS
-            .iter()
-            .any(|(name, kind)| name == path && *kind == Kind::Label)
-    };
-    match action_of(record) {
-        Some(Action::Change(change)) => change
-            .update_mask
-            .as_ref()
-            .is_some_and(|mask| !mask.paths.is_empty() && mask.paths.iter().all(is_label)),
-        _ => false,
-    }
-}
-
-/// Whether the schedule fails once a later one has run. An end does not, and neither does a change of labels.
-fn can_be_overtaken(record: &ScheduleRecord) -> bool {
-    !only_labels(record) && intent_of(record).is_none_or(|intent| !intent.is_end)
 }
 
 impl State {
@@ -159,11 +137,18 @@ impl State {
             return holds;
         }
 
-        // A prerequisite is often launched by an earlier schedule of its own.
+        // A prerequisite is often launched by an earlier schedule or a ramp of its own.
+        let (environment, flag) = flag_of(record);
+        let own_record = self.flag_record(&environment, &flag);
+        let definition = own_record.and_then(|stored| stored.definition.as_ref());
         let may_be_met = |active: &ActiveHold| match &active.end {
             HoldEnd::PrerequisiteMet(required) => {
                 let queue = self.schedules.queue_of(&key(&record.environment, required));
+                let mut prerequisites = definition.into_iter().flat_map(|own| &own.prerequisites);
                 queue.first().is_some_and(|first| time_ms(first) <= due_ms)
+                    || prerequisites.any(|wanted| {
+                        wanted.flag == *required && !self.is_unmet_at(&environment, wanted, due_ms)
+                    })
             }
             _ => false,
         };
@@ -203,23 +188,22 @@ impl State {
             .unwrap_or(flag)
     }
 
-    /// The reason if the hold is a freeze during which a later schedule runs, so that this one never does.
+    /// The reason if the hold is a freeze during which a later schedule overtakes this one.
     fn missed_in_freeze(
         &self,
         record: &ScheduleRecord,
         rest: &[Arc<ScheduleRecord>],
         active: &ActiveHold,
     ) -> Option<Reason> {
-        if active.hold != Hold::Freeze || !can_be_overtaken(record) {
+        if active.hold != Hold::Freeze {
             return None;
         }
 
         let until_ms = active.until_ms()?;
         let overtaking = rest.iter().find(|later| {
-            let is_own_end =
-                ends_a_change(later) && change_of(&later.schedule) == change_of(&record.schedule);
-            (time_ms(record) + 1..until_ms).contains(&time_ms(later))
-                && (is_own_end || !(only_labels(later) || self.obeys_freezes(later)))
+            time_ms(later) < until_ms
+                && overtakes(later, record)
+                && (ends_a_change(later) || !self.obeys_freezes(later))
         })?;
         Some(Reason::MissedInFreeze {
             until_ms,

@@ -13,9 +13,12 @@
 //!
 //! Evaluators compute a ramp from their own clocks, also while the cluster is down. So the start of the next freeze is
 //! stored as a stop ahead of time. A start is never stored ahead, because any hold can come to last longer.
+//!
+//! A ramp that leaves the rules keeps its clock in the flag's record, where the pass goes on stopping and starting it. So it has
+//! gained nothing from a hold when an end, a revert or a file brings it back.
 
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::flag::ramp_of;
+use featureops_proto::internal::flag::{keep_clocks, ramp_of};
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ExperimentRecord, FlagRecord, StageClock};
 use featureops_proto::v1::rule::Serve;
@@ -37,6 +40,8 @@ use crate::store::parse_record_name;
 /// Up to this length, evaluators accept a ramp between any two shares. They accept a longer one if each basis point
 /// takes a whole number of seconds, and at most this many.
 const ANY_SHARES_SECONDS: i64 = i32::MAX as i64 / BUCKETS as i64;
+/// The ramps outside its rules whose clocks a flag keeps.
+const MAX_ABSENT_RAMPS: usize = 64;
 
 /// The present stage of a flag's rollout, or step of its experiment.
 #[derive(Clone, Copy)]
@@ -63,17 +68,22 @@ pub(crate) fn has_unfinished_ramp(record: &FlagRecord, time_ms: i64) -> bool {
 
 /// Whether the pass may have work on the flag at this time or later, unless the flag changes.
 pub(crate) fn has_clock(record: &FlagRecord, time_ms: i64) -> bool {
+    let has_ramp = has_unfinished_ramp(record, time_ms) || !record.absent_ramps.is_empty();
     record.experiment != 0
         || record.stage_clock.is_some()
         || rollouts::active(record).is_some()
-        || (has_unfinished_ramp(record, time_ms) && !is_shelved(record, time_ms))
+        || (has_ramp && !is_shelved(record, time_ms))
 }
 
 /// Whether the flag's ramps stand under a hold that only a change of the flag ends. It may stay so for years.
 fn is_shelved(record: &FlagRecord, time_ms: i64) -> bool {
     record.definition.as_ref().is_some_and(|flag| {
         let is_switched_off = record.archived || record.trip.is_some() || flag.disabled;
-        let mut ramps = flag.rules.iter().filter_map(ramp_of);
+        let mut ramps = flag
+            .rules
+            .iter()
+            .filter_map(ramp_of)
+            .chain(&record.absent_ramps);
         is_switched_off && ramps.all(|ramp| ramp.is_over(time_ms) || ramp.is_stopped(time_ms))
     })
 }
@@ -187,7 +197,84 @@ impl State {
         if let Some(rules) = self.retimed_rules(flag, since_ms) {
             self.write_ramp_clocks(flag, rules, effects);
         }
+        self.run_absent_clocks(flag, since_ms);
         self.run_stage_clock(flag, since_ms);
+    }
+
+    /// Gives the ramps of a flag's next definition the clocks that they have, and keeps those of the ramps that it drops.
+    pub(crate) fn carry_clocks(&mut self, flag: &Key, new: &mut Flag) {
+        let Some(record) = self.flags.get(flag) else {
+            return;
+        };
+        let Some(present) = &record.definition else {
+            return;
+        };
+
+        // An undo brings a clock of its own, which may be further behind.
+        let now_ms = self.log_time_ms();
+        for rule in &mut new.rules {
+            if let Some(Serve::Ramp(ramp)) = &mut rule.serve
+                && let Some(absent) = record.absent_ramps.iter().find(|old| old.starts_like(ramp))
+                && absent.clock_second(now_ms) < ramp.clock_second(now_ms)
+            {
+                ramp.clock = absent.clock;
+            }
+        }
+        keep_clocks(new, present);
+        if self.is_below_current_level() {
+            return;
+        }
+
+        let is_absent = |ramp: &&Ramp| {
+            let mut kept = new.rules.iter().filter_map(ramp_of);
+            !ramp.is_over(now_ms) && kept.all(|other| !other.starts_like(ramp))
+        };
+        let absent = present
+            .rules
+            .iter()
+            .filter_map(ramp_of)
+            .chain(&record.absent_ramps)
+            .filter(is_absent)
+            .take(MAX_ABSENT_RAMPS)
+            .cloned()
+            .collect();
+        self.store_absent_ramps(flag, absent);
+    }
+
+    /// The pass for the ramps that have left a flag's rules. One that is over could gain nothing any more, and is forgotten.
+    fn run_absent_clocks(&mut self, flag: &Key, since_ms: i64) {
+        let stored = self.flags.get(flag);
+        let Some(record) = stored.filter(|record| !record.absent_ramps.is_empty()) else {
+            return;
+        };
+        let Some(definition) = &record.definition else {
+            return;
+        };
+
+        let stop_ms = self.stop_ms(flag, Mover::Ramp, since_ms);
+        let retimed = |ramp: &Ramp| {
+            let rule = Rule {
+                serve: Some(Serve::Ramp(ramp.clone())),
+                ..Rule::default()
+            };
+            let is_increase = |_: &i64| ramp_exposure(definition, &rule, since_ms).may_rise();
+            timed(ramp, stop_ms.filter(is_increase), self.log_time_ms())
+        };
+        let unfinished = record
+            .absent_ramps
+            .iter()
+            .filter(|ramp| !ramp.is_over(since_ms));
+        let absent = unfinished.map(retimed).collect();
+        self.store_absent_ramps(flag, absent);
+    }
+
+    fn store_absent_ramps(&mut self, flag: &Key, absent: Vec<Ramp>) {
+        let stored = self.flags.get(flag);
+        if stored.is_some_and(|record| record.absent_ramps != absent)
+            && let Some(record) = self.flag_mut(flag)
+        {
+            record.absent_ramps = absent;
+        }
     }
 
     /// From when the gate blocks a mover: `since_ms` if it does now, or else the start of the next freeze.

@@ -338,7 +338,7 @@ impl State {
         let unmet = flag
             .prerequisites
             .iter()
-            .find(|wanted| self.is_never_met(&record.environment, wanted))
+            .find(|wanted| self.is_unmet_at(&record.environment, wanted, self.log_time_ms()))
             .map(|wanted| HoldEnd::PrerequisiteMet(wanted.flag.clone()))
             .map(|end| ActiveHold::new(Hold::Prerequisite, end));
         off.into_iter().chain(unmet).collect()

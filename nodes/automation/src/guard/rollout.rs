@@ -167,7 +167,12 @@ fn for_hold(flag: &str, active: &ActiveHold) -> Waiting {
         HoldEnd::Answer(number) => for_decision(number, reason),
         _ if active.hold == Hold::LeftPause => Waiting::new(Wait::Person, reason)
             .advising(Advice::ResumeFlag, "After the fix, resume the flag"),
-        _ if active.needs_person() => Waiting::new(Wait::Person, reason),
+        HoldEnd::FreezeRemoved(number) => Waiting::new(Wait::Person, reason).advising(
+            Advice::Unspecified,
+            format!("To go on, remove freeze {number}"),
+        ),
+        _ if active.needs_person() => Waiting::new(Wait::Person, reason)
+            .advising(Advice::Unspecified, "A person must end that hold"),
         _ if active.hold == Hold::Freeze => {
             Waiting::new(Wait::Freeze, reason).until(active.until_ms())
         }

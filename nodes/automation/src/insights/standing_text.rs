@@ -148,8 +148,12 @@ pub fn cause(standing: &Standing, reason: &Reason) -> String {
             used_bytes.saturating_mul(100) / (*max_bytes).max(1)
         ),
         Reason::Overtaken { by } => format!("the later schedule {by} ran while this one waited"),
-        Reason::MissedInFreeze { until_ms, .. } => format!(
+        Reason::MissedInFreeze { until_ms, by } if by.ends_with("-end") => format!(
             "a freeze holds it until {}, and it is scheduled to end before then",
+            time_text(*until_ms)
+        ),
+        Reason::MissedInFreeze { until_ms, by } => format!(
+            "a freeze holds it until {}, and the later schedule {by} replaces it before then",
             time_text(*until_ms)
         ),
         Reason::CutShort { schedule, time_ms } => {

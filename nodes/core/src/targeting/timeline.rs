@@ -1,5 +1,7 @@
 //! Runs a flag's pending schedules. The leader runs the one that is due, and reviews and pages run them all on a copy.
 
+mod catch_up;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::lint;
@@ -139,6 +141,7 @@ fn plan_whole(flag: &Flag, source: Source<'_>, current: &Current) -> Result<Plan
 struct Version {
     flag: Flag,
     is_scheduled: bool,
+    time_ms: i64,
 }
 
 /// What a schedule writes.
@@ -171,6 +174,8 @@ pub struct Timeline {
     pub pending: Vec<Schedule>,
     /// Oldest first.
     past: Vec<Version>,
+    /// The schedules that have finished, oldest first. Empty unless one has passed a pending one.
+    finished: Vec<Schedule>,
     /// The names of the schedules that fail while the flag is off.
     launches: BTreeSet<String>,
     /// The names of the schedules whose author has lost the right to make them.
@@ -202,6 +207,7 @@ impl Timeline {
                 Some(Version {
                     flag,
                     is_scheduled: !version.schedule.is_empty(),
+                    time_ms: version.time.as_ref().map_or(0, unix_ms),
                 })
             });
 
@@ -223,6 +229,7 @@ impl Timeline {
             draws: current.draws,
             environment: current.environment,
             now_ms: current.now_ms,
+            finished: state.schedules_out_of_order(environment, key),
             pending,
             past,
         })
@@ -522,11 +529,17 @@ impl Timeline {
         Ok((planned, remark))
     }
 
-    /// What a schedule makes of the flag as it is now.
+    /// What a schedule makes of the flag. One that later schedules have passed takes effect as if it had run before them.
     ///
     /// # Errors
     /// Says why the schedule must fail.
     pub fn outcome(&self, schedule: &Schedule) -> Result<Outcome, String> {
+        self.caught_up(schedule)
+            .unwrap_or_else(|| self.outcome_in_order(schedule))
+    }
+
+    /// What a schedule makes of the flag as it is now.
+    fn outcome_in_order(&self, schedule: &Schedule) -> Result<Outcome, String> {
         let others = self
             .pending
             .iter()
@@ -597,6 +610,7 @@ impl Timeline {
         self.past.push(Version {
             flag: self.flag.clone(),
             is_scheduled: true,
+            time_ms: self.now_ms,
         });
 
         for schedule in &mut self.pending {
@@ -624,6 +638,7 @@ impl Iterator for Timeline {
 
         let remark = outcome.iter().map(|done| done.remark.as_str()).collect();
         let failure = outcome.map(|outcome| self.apply(outcome)).err();
+        self.note_finished(&schedule, failure.is_none());
         Some(Step {
             schedule,
             before,

@@ -24,6 +24,8 @@ use crate::BUCKETS;
 pub enum Qualifier {
     /// The shares count this ramp as far as it has come. It has a stop only if it stands still.
     Ramp(Ramp),
+    /// As `Ramp`, for one that grows until its stop, at the start of a planned freeze.
+    RampUntilFreeze(Ramp),
     /// The shares count this ramp, which an edit adds, as it ends. Until then it serves less.
     PlannedRamp(Ramp),
     /// The experiment has only this part of a layer's users. The others get the default.
@@ -246,13 +248,11 @@ impl<'f> Serving<'f> {
             return None;
         }
 
-        // A stop that lies ahead is not worth a word yet.
-        let noted = if ramp.is_stopped(now_ms) {
-            ramp.clone()
-        } else {
-            ramp.started(now_ms)
-        };
-        self.note(Qualifier::Ramp(noted));
+        self.note(match ramp.stop_second() {
+            None => Qualifier::Ramp(ramp.started(now_ms)),
+            Some(_) if ramp.is_stopped(now_ms) => Qualifier::Ramp(ramp.clone()),
+            Some(_) => Qualifier::RampUntilFreeze(ramp.clone()),
+        });
         let otherwise = match ramp.otherwise.as_str() {
             "" => self.flag.default_variant(),
             named => named,

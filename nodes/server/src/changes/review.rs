@@ -12,11 +12,13 @@ use featureops_proto::log::change_record::Step;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::edit_flag_request::Edit;
+use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{
     AudienceShare, AutonomyLevel, ChangeRequest, ChangeReview, Flag, Guard, Rule, Schedule,
 };
 use featureops_state::store::Resource as _;
 use featureops_state::store::parse_record_name;
+use featureops_state::traffic::Mover;
 use featureops_state::{Shards, State};
 use featureops_text::format::{capitalized, key_of, plural};
 use featureops_text::internal::cut::Cut;
@@ -114,6 +116,7 @@ pub fn of(
         });
 
         add_flag_diff(&mut review, key, [&old, &new]);
+        let [old, new] = [old, new].map(|flag| with_freed_ramps(flag, after, environment, key));
 
         let starts = |command: &Command| matches!(command, Command::StartRollout(start) if start.flag.iter().any(|rollout_flag| rollout_flag.name == new.name));
         let end = after
@@ -698,6 +701,22 @@ fn add_list_change(review: &mut ChangeReview, key: &str, lists: [Option<(Shards,
     if !lines.is_empty() {
         review.diff += &format!(" List of the segment {key}\n{}", lines.concat());
     }
+}
+
+/// The flag with its standing ramps going on, if nothing holds them `after` the change. A rehearsal starts no clock.
+fn with_freed_ramps(mut flag: Flag, after: &State, environment: &str, key: &str) -> Flag {
+    let now_ms = after.log_time_ms();
+    for rule in &mut flag.rules {
+        if let Some(Serve::Ramp(ramp)) = &mut rule.serve
+            && ramp.is_stopped(now_ms)
+            && after
+                .holds_against(environment, key, Mover::Ramp)
+                .is_empty()
+        {
+            *ramp = ramp.started(now_ms);
+        }
+    }
+    flag
 }
 
 fn add_audiences(review: &mut ChangeReview, key: &str, old: &Flag, new: &Flag, apply_ms: i64) {

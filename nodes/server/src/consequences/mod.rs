@@ -125,7 +125,7 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
         Kind::TrafficMissing { gaps } => {
             message.names = gaps.iter().map(|gap| gap.node.to_string()).collect();
         }
-        Kind::RollbackDropped { decision } => {
+        Kind::RollbackDropped { decision, .. } => {
             "proposal".clone_into(&mut message.cause);
             message.names = vec![decision.to_string()];
         }
@@ -143,7 +143,7 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
         Kind::Worse(_, reason) => reason.code().clone_into(&mut message.cause),
         Kind::RolloutRecounts
         | Kind::GuardrailsDisarmed
-        | Kind::GuardrailPauseEnded
+        | Kind::GuardrailPauseEnded { .. }
         | Kind::ExperimentReopened
         | Kind::ExperimentSwitchedOff { .. }
         | Kind::TargetingRemoved { .. }
@@ -204,7 +204,9 @@ const fn code(kind: &Kind) -> Code {
             Code::GuardrailsRemoved
         }
         Kind::GuardrailsDisarmed => Code::GuardrailsDisarmed,
-        Kind::GuardrailPauseEnded | Kind::RollbackDropped { .. } => Code::GuardrailPauseEnded,
+        Kind::GuardrailPauseEnded { .. } | Kind::RollbackDropped { .. } => {
+            Code::GuardrailPauseEnded
+        }
         Kind::SafeVariantLost { .. } => Code::SafeVariantLost,
         Kind::ExperimentRestarted { .. } | Kind::ExperimentReopened => Code::ExperimentRestarted,
         Kind::ExperimentValueChanged { .. } => Code::ExperimentValueChanged,

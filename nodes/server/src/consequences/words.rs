@@ -94,15 +94,14 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::GuardrailsDisarmed => format!(
             "{flag} is being released, and after this its guardrails cannot roll it back by themselves, because its protection level is below Guarded."
         ),
-        Kind::RollbackDropped { decision } => format!(
-            "Decision {decision} proposes to take traffic from {flag} because of harm. This drops the proposal."
-        ),
+        Kind::RollbackDropped {
+            decision,
+            frees_ramp,
+        } => dropped_rollback(flag, *decision, *frees_ramp),
         Kind::HiddenFromClients => format!(
             "{flag} is being released, and this hides it from browsers and apps, so the release no longer reaches their users."
         ),
-        Kind::GuardrailPauseEnded => format!(
-            "A guardrail has paused traffic increases of {flag}. This ends the pause, and discards the evidence for it."
-        ),
+        Kind::GuardrailPauseEnded { frees_ramp } => ended_pause(flag, *frees_ramp),
         Kind::SafeVariantLost { variant } => lost_safe_variant(flag, variant.as_deref()),
         Kind::ExperimentRestarted { .. } | Kind::ExperimentReopened => {
             format!("This starts a new phase of experiment {id}. {NEW_PHASE}")
@@ -166,6 +165,27 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::Ended(standing) => ended(standing),
         Kind::Worse(standing, reason) => worse(standing, reason),
     }
+}
+
+fn with_freed_ramp(sentences: String, flag: &str, frees_ramp: bool) -> String {
+    if frees_ramp {
+        return format!("{sentences} The ramp of {flag} no longer waits, and grows again.");
+    }
+    sentences
+}
+
+fn dropped_rollback(flag: &str, decision: u64, frees_ramp: bool) -> String {
+    let dropped = format!(
+        "Decision {decision} proposes to take traffic from {flag} because of harm. This drops the proposal."
+    );
+    with_freed_ramp(dropped, flag, frees_ramp)
+}
+
+fn ended_pause(flag: &str, frees_ramp: bool) -> String {
+    let sentences = format!(
+        "A guardrail has paused traffic increases of {flag}. This ends the pause, and discards the evidence for it."
+    );
+    with_freed_ramp(sentences, flag, frees_ramp)
 }
 
 fn lost_safe_variant(flag: &str, variant: Option<&str>) -> String {

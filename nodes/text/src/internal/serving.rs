@@ -96,6 +96,12 @@ fn named_clause(qualifier: &Qualifier, name: Name<'_>) -> String {
             share_text(ramp.end_basis_points.unwrap_or(10_000))
         ),
         Qualifier::Ramp(ramp) => format!("a ramp raises {}", end(ramp)),
+        Qualifier::RampUntilFreeze(ramp) => format!(
+            "a ramp raises {} to {}, but stands still during the freeze that begins on {}",
+            name(&ramp.variant),
+            share_text(ramp.end_basis_points.unwrap_or(10_000)),
+            words::time(ramp.clock.and_then(|clock| clock.stop_time).as_ref())
+        ),
         Qualifier::PlannedRamp(ramp) => {
             format!("the new shares are those at the end of a ramp, which raises {}", end(ramp))
         }

@@ -2,6 +2,7 @@
 
 mod accounts;
 mod advice;
+mod after_holds;
 mod any_node;
 mod audit_filters;
 mod automation;

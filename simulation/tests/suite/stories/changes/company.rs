@@ -33,6 +33,7 @@ struct Team<'a> {
     is_tripped: bool,
     /// A step has come due during a hold, so those that are pending may run after their times.
     is_late: bool,
+    passed: Option<late::Passed>,
     requests: Vec<Timed>,
     /// Each with the flag's version.
     past: Vec<(u64, Table)>,
@@ -165,6 +166,7 @@ impl<'a> Company<'a> {
                 staging: Table::default(),
                 is_tripped: false,
                 is_late: false,
+                passed: None,
                 requests: Vec::new(),
                 past: vec![(flag.flag_version(), Table::default())],
                 file: Table::default(),
@@ -607,7 +609,13 @@ impl<'a> Company<'a> {
         story.wait(Duration::from_millis(200));
         let schedules =
             replica.read(|state| state.schedules("production", "", usize::MAX, team.key, true));
-        let followed = late::follow(&mut team.production, &schedules, is_held, now);
+        let followed = late::follow(
+            &mut team.production,
+            &mut team.passed,
+            &schedules,
+            is_held,
+            now,
+        );
         followed.or_else(|problem| self.fail(&format!("at {now}, {problem}")))
     }
 
@@ -786,7 +794,10 @@ impl<'a> Company<'a> {
 
     /// People act at the start of an hour, when no schedule is due.
     pub fn take(&mut self, step: &Step) -> Checked {
-        self.act(step.team, step.action)?;
+        // The reference cannot put an edit among steps that ran out of order. The stories of `pairs::unheld` play that.
+        if self.teams[step.team].passed.is_none() || !step.action.can_change_production() {
+            self.act(step.team, step.action)?;
+        }
         self.compare()?;
         self.compare_timeline(&self.teams[step.team])?;
         if step.hours_after > 0 {

@@ -1,7 +1,9 @@
 //! The steps of a flag that a kill switch or a prerequisite has held.
 //!
 //! The node may hold a step in doubt, and spaces late ones. So it says when each step ran, and the reference says what the
-//! step did and whether it was allowed.
+//! step did and whether it was allowed. A step that later ones have passed must leave the flag as if all had run in their order.
+
+use std::collections::BTreeSet;
 
 use featureops_proto::unix_ms;
 use featureops_proto::v1::Schedule;
@@ -13,9 +15,73 @@ fn time_of(schedule: &Schedule) -> i64 {
     schedule.time.unwrap().seconds
 }
 
+/// What has happened since a step ran ahead of one that still waits.
+pub struct Passed {
+    before: Flag,
+    /// The times of the steps that count as run since.
+    steps: BTreeSet<i64>,
+}
+
+impl Passed {
+    fn new(flag: &Flag) -> Self {
+        Self {
+            before: Flag {
+                failed: Vec::new(),
+                ..flag.clone()
+            },
+            steps: BTreeSet::new(),
+        }
+    }
+
+    fn is_ahead_of(&self, due: i64) -> bool {
+        self.steps.last().is_some_and(|last| *last > due)
+    }
+
+    /// The flag after the steps in their planned order.
+    fn in_order(&self) -> Flag {
+        let mut flag = self.before.clone();
+        for due in &self.steps {
+            if flag.steps().any(|step| step == *due) {
+                flag.run(*due);
+            }
+        }
+        flag
+    }
+}
+
+fn run(flag: &mut Flag, passed: &mut Option<Passed>, due: i64) {
+    if flag.steps().any(|step| step < due) {
+        passed.get_or_insert_with(|| Passed::new(flag));
+    }
+    let Some(since) = passed else {
+        return flag.run(due);
+    };
+
+    since.steps.insert(due);
+    if since.is_ahead_of(due) {
+        let failed = std::mem::take(&mut flag.failed);
+        *flag = since.in_order();
+        flag.failed.extend(failed);
+    } else {
+        flag.run(due);
+    }
+}
+
+/// An end that has run without its start, at `done_end`, still takes back the steps between the two.
+fn miss(flag: &mut Flag, passed: &mut Option<Passed>, due: i64, done_end: Option<i64>) {
+    if let Some(end) = done_end {
+        let since = passed.get_or_insert_with(|| Passed::new(flag));
+        since.steps.extend([due, end]);
+    } else if let Some(since) = passed {
+        since.before.miss(due);
+    }
+    flag.miss(due);
+}
+
 /// Takes the steps of `flag` that have finished among the node's `schedules`, in the node's order.
 pub fn follow(
     flag: &mut Flag,
+    passed: &mut Option<Passed>,
     schedules: &[Schedule],
     is_held: bool,
     now: i64,
@@ -46,18 +112,24 @@ pub fn follow(
                 .iter()
                 .any(|other| other.state() == State::Done && time_of(other) > due);
         if schedule.state() == State::Failed && (has_missed_end || is_overtaken) {
-            flag.miss(due);
+            let done_end = start.and_then(|change| change.end).filter(|end| {
+                let mut others = finished.iter();
+                others.any(|other| other.state() == State::Done && time_of(other) == *end)
+            });
+            miss(flag, passed, due, done_end);
             continue;
         }
 
         let before = flag.table.clone();
-        flag.run(due);
+        run(flag, passed, due);
         if is_held && flag.table.rises_from(&before) {
             return Err(format!(
                 "the step at {due} has raised a share during a hold"
             ));
         }
     }
+
+    passed.take_if(|since| flag.next_due().is_none_or(|due| !since.is_ahead_of(due)));
 
     let waiting_decrease = flag
         .waiting

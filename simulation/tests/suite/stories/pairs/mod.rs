@@ -8,6 +8,7 @@ mod holds;
 mod movers;
 mod play;
 mod scene;
+mod unheld;
 
 use std::fmt;
 
