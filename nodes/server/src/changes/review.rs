@@ -470,7 +470,7 @@ fn side_effects(old: &Flag, new: &Flag, change: &ChangeRequest) -> Vec<String> {
 
     let [had, has] = [old, new].map(|flag| {
         BTreeMap::from_iter(flag.rules.iter().filter_map(|rule| match &rule.serve {
-            Some(featureops_proto::v1::rule::Serve::Split(split)) => Some((&rule.id, split)),
+            Some(Serve::Split(split)) => Some((&rule.id, split)),
             _ => None,
         }))
     });
