@@ -453,6 +453,8 @@ fn a_copy_names_the_shared_rule_that_differs() {
 fn a_copy_that_would_leave_its_rollout_behind_is_refused() {
     with_cart(|_, admin| {
         let staging = admin.working_in("staging");
+        // A copy that only lowers the share needs no confirmation.
+        admin.run("flag set cart --update --default off");
         staging.run("rollout start cart --stages 25,100 --by-time");
 
         let warning = "The rollout of cart is under way in staging";

@@ -354,6 +354,8 @@ impl<'a> Play<'a> {
             .iter()
             .filter(|standing| standing.subject == subject && standing.time_ms < horizon_ms)
             .flat_map(|standing| &standing.reasons)
+            // A proposed winner has the code of a proposed rollback, and is no hold.
+            .filter(|reason| !matches!(reason, Reason::Proposal { .. }))
             .map(Reason::code)
             .collect();
         let is_named = |hold: &Hold| {
