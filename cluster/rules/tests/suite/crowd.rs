@@ -204,7 +204,7 @@ fn play(name: &str, edit: impl Fn(&mut Random, &mut World)) -> Rates {
 fn no_edit_that_gives_someone_a_variant_is_missed() {
     let rates = play("edits of any kind", any_edit);
     assert!(rates.gain > 10.0, "{rates:?}");
-    assert!(rates.in_doubt < 20.0, "{rates:?}");
+    assert!(rates.in_doubt < 13.0, "{rates:?}");
     assert!(rates.needless_yes < 20.0, "{rates:?}");
 }
 
@@ -213,7 +213,7 @@ fn an_ordinary_decrease_is_rarely_in_doubt() {
     let rates = play("ordinary decreases", |random, world| {
         ordinary_decrease(random, &mut world.subject);
     });
-    assert!(rates.in_doubt < 5.0, "{rates:?}");
+    assert!(rates.in_doubt < 3.0, "{rates:?}");
     assert!(rates.needless_yes < 8.0, "{rates:?}");
 }
 
