@@ -232,6 +232,7 @@ fn a_stage_outdates_neither_a_reviewed_edit_nor_the_switch() {
         story.wait_until(5 * MINUTE, || {
             ada.json("flag get feed")["rolloutBasisPoints"] == 5_000
         });
+        story.wait(MINUTE);
         let served = users_with(ada, "feed", 100);
         assert_saved(&browser.submit(review.body(), "save", &[]));
         assert_eq!(ada.json("flag get feed")["owner"], "growth");
@@ -247,7 +248,7 @@ fn a_second_click_is_no_conflict_with_the_first() {
     with_colleagues(|story, ada, _| {
         ada.run("token invite abe --role view");
         for line in [
-            "metric set buy --kind proportion",
+            "metric set buy --kind proportion --direction higher",
             "flag create sale",
             "flag create fee --variant low=2 --variant high=8",
             "guardrail set sale --metric buy",
