@@ -552,7 +552,8 @@ impl State {
                 Self::execute
             };
 
-            let outcome = execute(self, &author, command, effects)?;
+            let writer = self.step_context(&author, &record.steps, &step.flag);
+            let outcome = execute(self, &writer, command, effects)?;
             about.flags.extend(changed_flags(
                 effects.get(first_effect..).unwrap_or_default(),
             ));

@@ -97,6 +97,7 @@ pub struct Context {
     /// Present on an owner's command.
     pub owner: Option<OwnerStamp>,
     /// A schedule writes in its author's name, who did not know what guardrails would see. From feature level 10.
+    /// From level 11, a decrease that its own end takes back counts as scheduled too.
     pub is_scheduled: bool,
 }
 

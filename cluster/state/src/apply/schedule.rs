@@ -671,6 +671,7 @@ impl State {
                     ..flag.clone()
                 };
 
+                self.delay_scheduled_ramps(record, &flag);
                 self.set_flag(
                     author,
                     &SetFlag {

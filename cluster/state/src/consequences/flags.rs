@@ -39,8 +39,9 @@ pub(super) fn compare(
         of_flag.extend(guardrails(old, new));
         of_flag.extend(safe_variant(old, new, state.log_time_ms()));
         let frees_ramp = releases_ramp(state, &old.record, record);
+        let comes_back = state.has_pending_return(&key(&record.environment, &record.flag));
         of_flag.extend(ended_pause(old, new, named, frees_ramp));
-        of_flag.extend(dropped_rollback(old, new, named, frees_ramp));
+        of_flag.extend(dropped_rollback(old, new, named, frees_ramp, comes_back));
         of_flag.extend(hidden_from_clients(old, new));
         of_flag.extend(released_holdouts(&old.record, record, named));
         of_flag.extend(removed_targeting(&old.record, record, named));
@@ -319,12 +320,14 @@ fn ended_pause(
         .then_some(Kind::GuardrailPauseEnded { frees_ramp })
 }
 
-/// A write that takes the variant away makes the proposal needless, unless a ramp goes on giving it to users.
+/// A write that takes the variant away makes the proposal needless, unless a ramp goes on giving it to users, or an end
+/// gives it back.
 fn dropped_rollback(
     old: &FlagPicture,
     new: &FlagPicture,
     named: Named,
     frees_ramp: bool,
+    comes_back: bool,
 ) -> Option<Kind> {
     let mut proposed = old.proposed_rollbacks.iter();
     let decision = *proposed.find(|number| !new.proposed_rollbacks.contains(number))?;
@@ -334,7 +337,8 @@ fn dropped_rollback(
         && !goes_on(old, new)
         && before.default_variant == after.default_variant
         && !(rollouts::active(&old.record).is_some() && is_completed(&new.record));
-    let is_needless = after.disabled || is_rolled_back(&new.record) || (is_given_up && !frees_ramp);
+    let is_needless = is_rolled_back(&new.record)
+        || (!comes_back && (after.disabled || (is_given_up && !frees_ramp)));
     let is_meant = named.decision || named.kill_switch;
 
     (!is_needless && !is_meant).then_some(Kind::RollbackDropped {

@@ -16,7 +16,7 @@ use crate::guards::{GuardPlan, shares};
 use crate::state::key;
 
 /// A stage that ran at most this late does not delay the next.
-const ON_TIME_MS: i64 = 5_000;
+pub(crate) const ON_TIME_MS: i64 = 5_000;
 /// The fields that decide what a flag serves.
 const SERVING_FIELDS: [&str; 8] = [
     "rules",

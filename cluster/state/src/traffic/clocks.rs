@@ -20,7 +20,7 @@
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::internal::flag::{keep_clocks, ramp_of};
 use featureops_proto::log::entry::Command;
-use featureops_proto::log::{ExperimentRecord, FlagRecord, StageClock};
+use featureops_proto::log::{ExperimentRecord, FlagRecord, ScheduleRecord, StageClock};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Guard, Principal, Ramp, Rule, principal};
 use featureops_proto::{timestamp, unix_ms};
@@ -33,6 +33,8 @@ use crate::effect::Effect;
 use crate::experiments::allocation::BUCKETS;
 use crate::experiments::ramps::step_ms;
 use crate::flags::Change;
+use crate::flags::schedules::{self, flag_of};
+use crate::flags::stages::{ON_TIME_MS, change_of, ends_a_change};
 use crate::guards::{rollouts, shares};
 use crate::state::{Key, key};
 use crate::store::parse_record_name;
@@ -239,6 +241,41 @@ impl State {
             .cloned()
             .collect();
         self.store_absent_ramps(flag, absent);
+    }
+
+    /// Gives the new rising ramps of a late schedule the clocks of ramps that have stood still since its time.
+    /// The write that follows takes them over, as it does for a ramp that comes back.
+    pub(crate) fn delay_scheduled_ramps(&mut self, schedule: &ScheduleRecord, written: &Flag) {
+        let (due_ms, now_ms) = (schedules::time_ms(schedule), self.log_time_ms());
+        if self.is_below_current_level() || ends_a_change(schedule) || now_ms - due_ms <= ON_TIME_MS
+        {
+            return;
+        }
+        let flag = flag_of(schedule);
+        let Some(record) = self.flags.get(&flag) else {
+            return;
+        };
+        let planned = change_of(schedule).and_then(|change| change.flag.as_ref());
+        let Some((present, planned)) = record.definition.as_ref().zip(planned) else {
+            return;
+        };
+
+        let is_new = |ramp: &&Ramp| {
+            let in_rules = present.rules.iter().filter_map(ramp_of);
+            let mut known = in_rules.chain(&record.absent_ramps);
+            !ramp.is_over(due_ms) && known.all(|other| !other.starts_like(ramp))
+        };
+        let absent = planned
+            .rules
+            .iter()
+            .filter(|rule| ramp_exposure(written, rule, due_ms).may_rise())
+            .filter_map(ramp_of)
+            .filter(is_new)
+            .map(|ramp| ramp.stopped(due_ms).started(now_ms))
+            .chain(record.absent_ramps.iter().cloned())
+            .take(MAX_ABSENT_RAMPS)
+            .collect();
+        self.store_absent_ramps(&flag, absent);
     }
 
     /// The pass for the ramps that have left a flag's rules. One that is over could gain nothing any more, and is forgotten.

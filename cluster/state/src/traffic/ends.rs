@@ -3,6 +3,7 @@
 //! A schedule, an agent or a campaign may end the rollout or experiment whose guardrails hold a flag. The hold then stays,
 //! as [`Hold::LeftPause`], and so does every proposal to protect the flag's users.
 
+use featureops_proto::log::change_record::Step;
 use featureops_proto::v1::Decision;
 use featureops_proto::v1::decision::Action;
 
@@ -10,6 +11,7 @@ use super::{Hold, HoldEnd};
 use crate::State;
 use crate::apply::Context;
 use crate::effect::Effect;
+use crate::flags::schedules::intent_of;
 use crate::state::Key;
 
 /// Whether a person gives the command now. The author of a schedule did not know what guardrails would see.
@@ -18,6 +20,30 @@ fn is_by_person(ctx: &Context) -> bool {
 }
 
 impl State {
+    /// The context in which a change writes a flag. A decrease that the change's own end takes back answers no guardrail,
+    /// so it leaves pauses and proposals in force, as it does if it is scheduled.
+    pub(crate) fn step_context(&self, author: &Context, steps: &[Step], flag: &str) -> Context {
+        let is_taken_back = steps
+            .iter()
+            .filter(|step| step.flag == flag)
+            .filter_map(|step| step.schedule.as_ref()?.intent.as_ref())
+            .any(|intent| intent.is_end && intent.gives_back);
+
+        Context {
+            is_scheduled: author.is_scheduled || (is_taken_back && !self.is_below_current_level()),
+            ..author.clone()
+        }
+    }
+
+    /// Whether a pending end is to give users a variant of the flag back.
+    pub(crate) fn has_pending_return(&self, flag: &Key) -> bool {
+        let queue = self.schedules.queue_of(flag);
+        queue
+            .iter()
+            .filter_map(|record| intent_of(record))
+            .any(|intent| intent.is_end && intent.gives_back)
+    }
+
     /// A command from outside the loop wins: growth rests for a while, and proposals to grow are overtaken.
     /// A person's command also takes the place of what the guardrails have decided or proposed.
     pub(crate) fn overrule(&mut self, ctx: &Context, flag: &Key, effects: &mut Vec<Effect>) {

@@ -181,3 +181,59 @@ fn reports_name_a_planned_stop_and_the_end_of_a_restores_hold() {
         assert_says(&status, "To go on, remove freeze 1");
     });
 }
+
+#[test]
+fn a_ramp_that_a_held_schedule_brings_starts_at_its_first_share() {
+    Story::play(1, |story| {
+        let operator = story.operator().confirming();
+        operator.run("flag create maps");
+        let now_ms = story.now_ms() / 1_000 * 1_000;
+        let [start, end] = [1, 5].map(|hour| timestamp(now_ms + hour * 3_600_000));
+        let rule = format!(r#"always -> ramp on from 0% at "{start}" to 100% at "{end}" else off"#);
+        operator.run(&format!("schedule create maps --at +1h --rule '{rule}'"));
+        operator.run("trip maps --reason Errors");
+
+        story.skip(6 * HOUR);
+        operator.run("resume maps --reason Fixed");
+        story.wait(MINUTE);
+        assert!(users_with(&operator, "maps", USERS) <= USERS / 10);
+
+        story.skip(2 * HOUR);
+        let halfway = users_with(&operator, "maps", USERS);
+        assert!((USERS / 5..=USERS * 4 / 5).contains(&halfway), "{halfway}");
+        story.skip(3 * HOUR);
+        assert_eq!(users_with(&operator, "maps", USERS), USERS);
+    });
+}
+
+#[test]
+fn the_end_of_a_timed_decrease_waits_for_the_proposal_from_before_it() {
+    for [release, decrease] in [
+        [
+            "rollout start maps --by-time --stages 60:9h,100",
+            "flag off maps",
+        ],
+        ["flag on maps --share 60%", "flag on maps --share 5%"],
+    ] {
+        Story::play(1, |story| {
+            let operator = story.operator().confirming();
+            operator.run("flag create maps");
+            operator.run("autonomy set maps --protection recommend");
+            operator.run(release);
+            operator.run("alarm maps --source pager --reason Timeouts");
+            story.wait(5 * SECOND);
+            let served = || users_with(&operator, "maps", USERS);
+            let before = served();
+
+            operator.run(&format!("{decrease} --until +1m"));
+            let lowered = served();
+            assert!(lowered < before);
+            story.wait(2 * MINUTE);
+            assert_eq!(served(), lowered);
+
+            operator.run("decision reject 1");
+            story.wait(10 * SECOND);
+            assert!(served() > lowered);
+        });
+    }
+}
