@@ -107,6 +107,20 @@ impl State {
     /// # Errors
     /// The command is refused.
     pub fn rehearse_step(&mut self, author: &Principal, command: &C) -> Result<(), Refusal> {
+        self.rehearse_among(author, command, "", &[])
+    }
+
+    /// As [`Self::rehearse_step`], for a command about `flag` in a change with these steps, which may take it back.
+    ///
+    /// # Errors
+    /// The command is refused.
+    pub fn rehearse_among(
+        &mut self,
+        author: &Principal,
+        command: &C,
+        flag: &str,
+        steps: &[change_record::Step],
+    ) -> Result<(), Refusal> {
         self.position += 1;
         let ctx = Context {
             position: self.position,
@@ -115,6 +129,7 @@ impl State {
             owner: None,
             is_scheduled: false,
         };
+        let ctx = self.step_context(&ctx, steps, flag);
         self.check_level(command)?;
         if self.may_only_request(author, command) {
             return self

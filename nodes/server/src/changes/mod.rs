@@ -578,16 +578,18 @@ fn rehearsed(
     before: &State,
     steps: &[change_record::Step],
 ) -> Result<(State, Vec<Command>), Status> {
-    let commands: Vec<_> = steps
-        .iter()
-        .filter_map(|step| Entry::decode(step.entry.as_slice()).ok()?.command)
-        .collect();
+    let mut commands = Vec::new();
     let mut after = before.clone();
-    for command in &commands {
-        featureops_core::directions::check(&after, command)?;
+    for step in steps {
+        let entry = Entry::decode(step.entry.as_slice()).ok();
+        let Some(command) = entry.and_then(|entry| entry.command) else {
+            continue;
+        };
+        featureops_core::directions::check(&after, &command)?;
         after
-            .rehearse_step(&caller.principal, command)
+            .rehearse_among(&caller.principal, &command, &step.flag, steps)
             .map_err(|refused| refusal::refused(&refused))?;
+        commands.push(command);
     }
     Ok((after, commands))
 }

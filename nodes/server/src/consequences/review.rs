@@ -145,9 +145,14 @@ pub fn update(
 ) {
     let author = change.author.clone().unwrap_or_default();
     let mut after = state.clone();
-    let applies = commands(record)
-        .iter()
-        .all(|command| after.rehearse_step(&author, command).is_ok());
+    let applies = record.steps.iter().all(|step| {
+        let entry = Entry::decode(step.entry.as_slice()).ok();
+        entry.and_then(|entry| entry.command).is_none_or(|command| {
+            after
+                .rehearse_among(&author, &command, &step.flag, &record.steps)
+                .is_ok()
+        })
+    });
 
     // A change that no longer applies keeps its review, and shows its conflict.
     if applies {
