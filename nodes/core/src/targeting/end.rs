@@ -255,6 +255,31 @@ impl Applied<'_> {
                 && (rule.conditions.len() == audience.len() || is_narrowed()))
     }
 
+    /// Whether someone has added a rule for a part of the audience since the edit. If a rule of the edit has been narrowed,
+    /// the oldest rule within it is what is left of it.
+    fn is_added_since(&self, rule: &Rule, now: &Flag) -> bool {
+        let is_new = |other: &Rule| {
+            self.is_of_audience(other)
+                && !same_conditions(audience(self.edit), &other.conditions)
+                && rule_for(&self.after.rules, &other.conditions).is_none()
+        };
+        let is_left_of = |written: &Rule| {
+            let oldest = now
+                .rules
+                .iter()
+                .filter(|other| is_new(other) && other.serve == rule.serve)
+                .filter(|other| covers(&written.conditions, &other.conditions))
+                .min_by_key(|other| {
+                    let number = highest_rule_number(std::slice::from_ref(*other));
+                    (other.id != written.id, number)
+                });
+            self.is_of_audience(written)
+                && rule_for(&now.rules, &written.conditions).is_none()
+                && oldest.is_some_and(|oldest| oldest.id == rule.id)
+        };
+        is_new(rule) && !self.after.rules.iter().any(is_left_of)
+    }
+
     /// Gives the audience its rules of `earlier`, in place of those that `is_taken_back` accepts.
     fn restore_audience(
         &self,
@@ -348,7 +373,9 @@ impl Applied<'_> {
                     .any(|shares| shares == lint::shares(&alone, &rule.conditions))
             };
 
-            self.restore_audience(flag, earlier, |rule| is_as_left(rule) && !is_spared(rule));
+            self.restore_audience(flag, earlier, |rule| {
+                is_as_left(rule) && !is_spared(rule) && !self.is_added_since(rule, &now)
+            });
         } else if self.has_same_share(&now, &left) {
             restore_rest(flag, earlier);
         }

@@ -26,16 +26,17 @@ fn with_targeting(mut flag: Flag, from: &Flag) -> Flag {
     flag
 }
 
+/// Whether an edit is about who gets the flag.
+pub(super) const fn is_of_audience(edit: &Edit) -> bool {
+    !matches!(
+        edit,
+        Edit::Create(_) | Edit::Exception(_) | Edit::PutVariant(_)
+    )
+}
+
 /// The start of some edits of a flag. `None` unless they are all about who gets it.
 #[must_use]
 pub fn start(change: &str, flag: &Flag, edits: Vec<Edit>) -> Option<ScheduleIntent> {
-    let is_of_audience = |edit: &Edit| {
-        !matches!(
-            edit,
-            Edit::Create(_) | Edit::Exception(_) | Edit::PutVariant(_)
-        )
-    };
-
     edits.iter().all(is_of_audience).then(|| ScheduleIntent {
         change: change.to_owned(),
         edits: edits

@@ -30,7 +30,12 @@ use super::{edit, intent, partial_end};
 use crate::definition;
 use crate::plan::{self, Base, Current, Planned, Source, Wanted, merge};
 
-const TURNED_OFF: &str = "the flag has been turned off since this was scheduled, so nobody would have got it; turn the flag on, and make the change again";
+/// Why a launch fails on a flag that is off. `made` is "scheduled" or "requested".
+fn turned_off(made: &str) -> String {
+    format!(
+        "the flag has been turned off since this was {made}, so nobody would have got it; turn the flag on, and make the change again"
+    )
+}
 
 /// Why a pending schedule will fail.
 pub const LACKS_RIGHTS: &str = "its author's token was revoked, has expired or may no longer edit this flag; cancel it, and schedule the change again";
@@ -190,11 +195,39 @@ pub struct Timeline {
 impl Timeline {
     #[must_use]
     pub fn of(state: &State, environment: &str, key: &str) -> Option<Self> {
+        Self::read(state, environment, key, false)
+    }
+
+    /// Checks edits that were requested on the flag `reviewed`, as a schedule with those edits is checked at its time.
+    ///
+    /// # Errors
+    /// Names the audience whose later exclusion or decrease the edits would undo.
+    pub fn check_requested(
+        state: &State,
+        environment: &str,
+        reviewed: &Flag,
+        requested: &[Edit],
+    ) -> Result<(), String> {
+        let of_audiences = requested.iter().filter(|edit| intent::is_of_audience(edit));
+        let start = intent::start("", reviewed, of_audiences.cloned().collect());
+        let timeline = Self::read(state, environment, key_of(&reviewed.name), true);
+        let (Some(start), Some(timeline)) = (start, timeline) else {
+            return Ok(());
+        };
+
+        // An edit that cannot be made is refused when the request is prepared.
+        timeline.edited(requested.iter()).map_or(Ok(()), |after| {
+            timeline.check_start(&start, &after, "requested")
+        })
+    }
+
+    /// Reads the flag's past only if it has a pending schedule, or the caller `needs_past`.
+    fn read(state: &State, environment: &str, key: &str, needs_past: bool) -> Option<Self> {
         let current = Current::of(state, environment, key);
         let pending = state.pending_schedules(environment, key);
         let history = state
             .flag_history(environment, key)
-            .filter(|_| !pending.is_empty());
+            .filter(|_| needs_past || !pending.is_empty());
         let versions = history
             .iter()
             .flat_map(|history| history.newest_first())
@@ -270,7 +303,8 @@ impl Timeline {
         lowered_from.is_some()
     }
 
-    fn check_start(&self, start: &ScheduleIntent, after: &Flag) -> Result<(), String> {
+    /// Refuses a start that would undo what others have done since it was `made`: "scheduled" or "requested".
+    fn check_start(&self, start: &ScheduleIntent, after: &Flag, made: &str) -> Result<(), String> {
         let reviewed = intent::before(start, &self.flag)?;
         let named = edits(start).flat_map(|edit| parts(&self.flag.rules, audience(edit)));
 
@@ -284,9 +318,9 @@ impl Timeline {
                 && self.is_lowered(&reviewed, start.flag_version, &users)
             {
                 return Err(match Standing::of(&self.flag, &users) {
-                    Standing::Off => TURNED_OFF.to_owned(),
+                    Standing::Off => turned_off(made),
                     _ => format!(
-                        "the share of {} was lowered after this was scheduled; if it should still rise, make the change again",
+                        "the share of {} was lowered after this was {made}; if it should still rise, make the change again",
                         who()
                     ),
                 });
@@ -314,19 +348,25 @@ impl Timeline {
         Ok(())
     }
 
+    /// The present flag with these edits.
+    fn edited<'a>(&self, mut wanted: impl Iterator<Item = &'a Edit>) -> Result<Flag, Status> {
+        let past = || self.past.iter().rev().map(|version| version.flag.clone());
+        // One edit may return to a split that an earlier edit of the same start has replaced.
+        let known = draws::with_present(&self.draws, &self.flag, self.now_ms);
+        wanted.try_fold(self.flag.clone(), |flag, edit| {
+            edit::apply_drawn(&flag, edit, &known, past())
+        })
+    }
+
     fn start(
         &self,
         start: &ScheduleIntent,
         ends: &mut BTreeMap<String, ScheduleIntent>,
     ) -> Result<Flag, String> {
-        let past = || self.past.iter().rev().map(|version| version.flag.clone());
-        // One edit may return to a split that an earlier edit of the same start has replaced.
-        let known = draws::with_present(&self.draws, &self.flag, self.now_ms);
-        let edited = edits(start).try_fold(self.flag.clone(), |flag, edit| {
-            edit::apply_drawn(&flag, edit, &known, past())
-        });
-        let mut flag = edited.map_err(|status| reason(&status))?;
-        self.check_start(start, &flag)?;
+        let mut flag = self
+            .edited(edits(start))
+            .map_err(|status| reason(&status))?;
+        self.check_start(start, &flag, "scheduled")?;
         edit::number_new_rules(&self.flag, &mut flag, self.highest_rule_number);
         for end in ends
             .values_mut()
@@ -572,7 +612,7 @@ impl Timeline {
         };
 
         if planned.stored.disabled && self.launches.contains(&schedule.name) {
-            return Err(TURNED_OFF.to_owned());
+            return Err(turned_off("scheduled"));
         }
         planned
             .check_splits()

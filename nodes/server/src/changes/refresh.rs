@@ -2,12 +2,12 @@
 //!
 //! | Operation | If its flag has changed |
 //! |---|---|
-//! | An edit | It is worked out again |
+//! | An edit | It is worked out again. As with a schedule, it is refused if it would undo an exclusion or a decrease |
 //! | A write | It is merged with the other change |
 //! | A revert | It is merged too, and becomes a write |
 //! | A promotion | It is refused, unless the copy has the other change. A merged copy would be replaced by the next refresh |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_cluster::environment::BoxFuture;
 use featureops_core::plan::merge::item_of;
@@ -19,6 +19,7 @@ use featureops_proto::internal::operation::target;
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{ChangeRecord, Entry, RevertFlag};
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::schedule::{Action, State as Phase};
 use featureops_proto::v1::{
@@ -70,7 +71,8 @@ pub fn check_segments_have_bases(state: &State, record: &ChangeRecord) -> Result
     Ok(())
 }
 
-/// Makes the writes and reverts that a change has in common with its stored `record` apply to the flags as they are now.
+/// Makes the writes and reverts that a change has in common with its stored `record` apply to the flags as they are now,
+/// and checks the edits.
 fn carry_over(
     state: &State,
     author: &Principal,
@@ -82,6 +84,7 @@ fn carry_over(
         .iter()
         .flat_map(|request| &request.operations);
     let mut names = BTreeSet::new();
+    let mut edits = BTreeMap::<String, Vec<Edit>>::new();
 
     for step in &mut change.operations {
         let is_stored = stored.clone().any(|known| known.request == step.request);
@@ -107,7 +110,17 @@ fn carry_over(
             Operation::RevertFlag(revert) if is_stored => {
                 *operation = carried_revert(state, author, record, revert)?;
             }
+            Operation::EditFlag(request) if is_stored => {
+                edits.entry(name).or_default().extend(request.edit.clone());
+            }
             _ => {}
+        }
+    }
+
+    for (name, requested) in &edits {
+        if let Some(reviewed) = base_of(record, name) {
+            Timeline::check_requested(state, environment_of(name), reviewed, requested)
+                .map_err(|cause| refused(name, &cause))?;
         }
     }
     Ok(())

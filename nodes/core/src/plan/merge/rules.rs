@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_evaluation::lint;
 use featureops_proto::internal::flag::{clear_maps, off_variant};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Rule};
@@ -9,6 +10,7 @@ use featureops_text::conflict::{Conflict, Sides, is_same_audience};
 use featureops_text::rule::describe_rule_in_percent;
 
 use super::Merged;
+use crate::targeting::share::ALL;
 
 /// What the current flag says about its rules. It decides where a new rule goes.
 #[derive(Clone, Copy)]
@@ -217,6 +219,8 @@ fn combined(sides: Sides<Vec<Rule>>, roles: Roles<'_>) -> Result<Merged<Vec<Rule
         removed.is_none()
     });
 
+    // The edit's new rules keep their order.
+    let mut first_place = 0;
     for (at, rule) in edited.iter().enumerate() {
         let before = find(&base, &rule.id);
         if before == Some(rule) {
@@ -245,6 +249,8 @@ fn combined(sides: Sides<Vec<Rule>>, roles: Roles<'_>) -> Result<Merged<Vec<Rule
                 if is_exclusion(rule, roles.off) {
                     place = place.min(place_after(&merged, preceding));
                 }
+                place = place.max(first_place);
+                first_place = place + 1;
                 let id = free_id(&rule.id, |id| find(&merged, id).is_some());
                 merged.insert(place, Rule { id, ..rule.clone() });
             }
@@ -269,7 +275,32 @@ fn place_after(merged: &[Rule], preceding: &[Rule]) -> usize {
     merged.iter().rposition(precedes).map_or(0, |at| at + 1)
 }
 
+/// The basis points of a rule's audience that get the variant `off`. A ramp keeps it from nobody for long.
+fn withheld(rule: &Rule, off: Option<&str>) -> u32 {
+    match &rule.serve {
+        Some(Serve::Variant(variant)) if Some(variant.as_str()) == off => ALL,
+        Some(Serve::Split(split)) => split
+            .variants
+            .iter()
+            .filter(|part| Some(part.variant.as_str()) == off)
+            .map(|part| part.weight_basis_points)
+            .fold(0, u32::saturating_add),
+        _ => 0,
+    }
+}
+
+/// Whether `other` has been excluded or lowered since `base`, and the new `rule` would give some of its users more.
+fn would_undo(rule: &Rule, other: &Rule, base: &[Rule], off: Option<&str>) -> bool {
+    let is_lowered = match find(base, &other.id) {
+        Some(known) => withheld(other, off) > withheld(known, off),
+        None => is_exclusion(other, off),
+    };
+    let both = [rule.conditions.as_slice(), other.conditions.as_slice()].concat();
+    is_lowered && withheld(other, off) > withheld(rule, off) && lint::contradiction(&both).is_none()
+}
+
 /// After what others have added, but before the rules that follow it in the edit and any that would take its users.
+/// It never comes before an exclusion or a decrease that it would undo.
 fn place_before(
     merged: &[Rule],
     rule: &Rule,
@@ -283,10 +314,19 @@ fn place_before(
         !rule.conditions.is_empty()
             && (other.conditions.is_empty() || roles.audience_rules.contains_key(&other.id))
     };
+    let after_lowered = merged
+        .iter()
+        .take_while(|other| !is_last(other))
+        .enumerate()
+        .filter(|(_, other)| would_undo(rule, other, base, roles.off))
+        .map(|(at, _)| at + 1)
+        .max()
+        .unwrap_or(0);
     merged
         .iter()
         .position(|other| follows(other) || is_last(other))
         .unwrap_or(merged.len())
+        .max(after_lowered)
 }
 
 #[cfg(test)]

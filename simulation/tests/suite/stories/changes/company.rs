@@ -370,7 +370,8 @@ impl<'a> Company<'a> {
                 }
             }
             Action::Request(wish, timing) => {
-                let change = self.timed(wish, timing);
+                let mut change = self.timed(wish, timing);
+                change.seen_decreases = self.teams[team].production.decreases.len();
                 if self.submit(team, &change, " --request-approval")? {
                     self.teams[team].requests.push(change);
                 }
@@ -382,7 +383,8 @@ impl<'a> Company<'a> {
                 if self.run_unless(
                     &member,
                     &format!("change refresh {}", change.id),
-                    self.has_idle_end(team, &change),
+                    self.has_idle_end(team, &change)
+                        || self.teams[team].production.undoes_decrease(&change),
                 )? {
                     self.approve(team, &change.id)?;
                     self.teams[team].production.ask(change, now);

@@ -1,6 +1,7 @@
 //! Changes by several people keep their meaning. Generated stories compare the node with a table of what each person asked for.
 
 mod amending;
+mod colleagues;
 mod company;
 mod files;
 mod late;

@@ -166,6 +166,8 @@ pub struct Timed {
     pub wish: Wish,
     pub start: Option<i64>,
     pub end: Option<i64>,
+    /// For a request, how many of the flag's `decreases` its author had seen.
+    pub seen_decreases: usize,
     lowered_from: BTreeMap<Audience, i32>,
     /// The table without this change, and the audiences that a release to everyone has since absorbed.
     before: Table,
@@ -179,6 +181,7 @@ impl Timed {
             wish,
             start,
             end,
+            seen_decreases: 0,
             lowered_from: BTreeMap::new(),
             before: Table::default(),
             absorbed: BTreeMap::new(),
@@ -265,11 +268,24 @@ pub struct Flag {
     pub active: Vec<Timed>,
     /// The ids of the starts that must have failed visibly.
     pub failed: Vec<String>,
+    /// The audiences that anything but a schedule has lowered, oldest first.
+    pub decreases: Vec<Audience>,
 }
 
 impl Flag {
+    /// Whether a request raises an audience that has been lowered since it was made.
+    pub fn undoes_decrease(&self, request: &Timed) -> bool {
+        let after = self.table.granted(request.wish);
+        let mut later = self.decreases.iter().skip(request.seen_decreases);
+        later.any(|audience| after.standing(*audience) > self.table.standing(*audience).max(0))
+    }
+
     fn replace(&mut self, table: Table, is_scheduled: bool) {
         let old = std::mem::replace(&mut self.table, table.clone());
+        self.decreases
+            .extend(AUDIENCES.into_iter().filter(|audience| {
+                !is_scheduled && table.standing(*audience) < old.standing(*audience)
+            }));
         for (start, audience) in
             (0..self.waiting.len()).flat_map(|start| AUDIENCES.map(|audience| (start, audience)))
         {

@@ -360,8 +360,9 @@ fn in_a_freeze_an_agents_launch_waits_for_a_person() {
         agent.run("flag on cart --share 10%");
         assert!(users_with(&admin, "cart", USERS) < 20);
 
-        let refreshed = agent.json(&approve.replace("change approve", "change refresh"));
-        approver.run(&format!("{approve} --etag {}", refreshed["etag"]));
+        let refresh = approve.replace("change approve", "change refresh");
+        agent.assert_refused(&refresh, "was lowered after this was requested");
+        approver.run(&request(&agent, "flag on cart"));
         assert_eq!(users_with(&admin, "cart", USERS), USERS);
         agent.run("flag off cart");
         assert_eq!(users_with(&admin, "cart", USERS), 0);
