@@ -63,7 +63,7 @@ fn serve_alike(one: &Flag, other: &Flag) -> bool {
 }
 
 /// A flag that is off as one that is on, but has only its exclusions and serves nobody.
-fn without_dormant_rules(flag: &Flag) -> Flag {
+pub fn without_dormant_rules(flag: &Flag) -> Flag {
     let mut served = by_rules(flag);
     if flag.disabled {
         served.rules.retain(|rule| excludes(flag, rule));

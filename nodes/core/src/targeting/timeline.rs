@@ -23,7 +23,7 @@ use featureops_text::format::key_of;
 use featureops_text::words;
 use tonic::Status;
 
-use super::end::{audience, basis_points, by_rules};
+use super::end::{audience, basis_points, by_rules, is_switch, without_dormant_rules};
 use super::exclusion::excludes;
 use super::share::{ALL, parts, same_conditions};
 use super::{edit, intent, partial_end};
@@ -405,10 +405,17 @@ impl Timeline {
             if other.flag_version > ended.flag_version
                 && let Ok(before) = intent::before(other, &self.flag)
             {
-                intent::return_to(
-                    other,
-                    &intent::take_back(ended, &before, &begun_before(other.flag_version))?,
-                );
+                let mut left =
+                    intent::take_back(ended, &before, &begun_before(other.flag_version))?;
+
+                // The flag stays on until a later exclusion ends, so that end must not wake the rules of the flag that was off.
+                let is_release = edits(ended).any(|edit| matches!(edit, Edit::TurnOn(_)));
+                let is_exclusion =
+                    edits(other).all(|edit| matches!(edit, Edit::TurnOff(_)) && !is_switch(edit));
+                if is_release && is_exclusion && left.disabled && !before.disabled {
+                    left = without_dormant_rules(&left);
+                }
+                intent::return_to(other, &left);
             }
 
             if !other.absorbed_rules.is_empty()

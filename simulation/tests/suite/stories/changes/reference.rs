@@ -374,7 +374,14 @@ impl Flag {
         let ended = self.active.remove(index);
         let later = self.active[index..].to_vec();
         for (count, other) in self.active[index..].iter_mut().enumerate() {
-            other.before = ended.taken_back(&other.before, &later[..count]);
+            let left = ended.taken_back(&other.before, &later[..count]);
+            // The end of an exclusion brings back no share that was switched off before the exclusion began.
+            let is_exclusion = other.wish.percent == 0 && other.wish != SWITCH_OFF;
+            other.before = if is_exclusion && !other.before.is_off {
+                left.switched_on()
+            } else {
+                left
+            };
         }
         for other in self
             .active

@@ -89,6 +89,28 @@ fn an_end_finds_its_audience_in_an_edited_list() {
 }
 
 #[test]
+fn the_end_of_an_exclusion_wakes_no_rule_of_a_flag_that_was_off() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        // Both exclusions end after the release: one as planned, and one because a kill switch delays it.
+        for (flag, hours) in [("card", 5), ("gift", 2)] {
+            operator.run(&format!("flag create {flag}"));
+            operator.run(&format!("flag on {flag} {ITALY}"));
+            operator.run(&format!("flag off {flag}"));
+            operator.run(&format!("flag on {flag} {SPAIN} --until +4h"));
+            operator.run(&format!("flag off {flag} {ITALY} --until +{hours}h"));
+        }
+        operator.run("trip gift --reason errors");
+        story.skip(6 * HOUR);
+        operator.run("resume gift --reason fixed");
+        story.skip(HOUR);
+        assert_eq!(served(&operator, "card"), [0; 3]);
+        assert_eq!(served(&operator, "gift"), [0; 3]);
+        assert_eq!(operator.json("flag get gift")["disabled"], true);
+    });
+}
+
+#[test]
 fn an_end_returns_to_the_earlier_variant_and_spares_a_colleagues() {
     Story::play(1, |story| {
         let operator = story.operator();
