@@ -294,13 +294,13 @@ impl State {
             return true;
         }
 
-        let own = flag_of(&record).1;
+        let named_flag = flag_of(&record).1;
         let rest = self.cancelled_with(&record);
         let others: Vec<&str> = rest
             .iter()
             .filter_map(|other| other.definition.as_ref())
             .map(|other| other.flag.as_str())
-            .filter(|flag| *flag != own)
+            .filter(|flag| *flag != named_flag)
             .collect();
         who.kind() == principal::Kind::Human
             && self.may_cancel_for(who, &record.environment, &others)

@@ -53,7 +53,7 @@ impl State {
                 let is_new = now_ms.saturating_sub(record.create_ms) <= CHOICE_MS;
                 record.team.is_empty() || (is_new && teams.contains(&record.team))
             });
-        is_open && teams.iter().any(|own| own == team)
+        is_open && teams.iter().any(|joined| joined == team)
     }
 
     pub(super) fn assign_team(

@@ -60,6 +60,9 @@ pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<F
 
 /// Whether a ramp goes on under the id of another rule.
 fn has_moved(old: &Standing, before: &Picture, after: &Picture) -> bool {
+    if old.subject != Subject::Ramp {
+        return false;
+    }
     let id = key(part(&old.name, 1), old.flag());
     let [Some(earlier), Some(later)] =
         [before, after].map(|picture| live(&picture.flags.get(&id)?.record))
@@ -67,7 +70,7 @@ fn has_moved(old: &Standing, before: &Picture, after: &Picture) -> bool {
         return false;
     };
     let ramp_in = |rule_id: &str| ramp_of(earlier.rules.iter().find(|rule| rule.id == rule_id)?);
-    let Some(ramp) = ramp_in(part(&old.name, 5)).filter(|_| old.subject == Subject::Ramp) else {
+    let Some(ramp) = ramp_in(part(&old.name, 5)) else {
         return false;
     };
 

@@ -144,7 +144,7 @@ impl State {
         let may_be_met = |active: &ActiveHold| match &active.end {
             HoldEnd::PrerequisiteMet(required) => {
                 let queue = self.schedules.queue_of(&key(&record.environment, required));
-                let mut prerequisites = definition.into_iter().flat_map(|own| &own.prerequisites);
+                let mut prerequisites = definition.into_iter().flat_map(|flag| &flag.prerequisites);
                 queue.first().is_some_and(|first| time_ms(first) <= due_ms)
                     || prerequisites.any(|wanted| {
                         wanted.flag == *required && !self.is_unmet_at(&environment, wanted, due_ms)

@@ -699,9 +699,9 @@ fn reviewed(
         _ if request.flags.len() == 1 => review.summary.clone(),
         Some(wanted) => capitalized(&intent::title(wanted, &start.flag)),
         None => {
-            let mut own = commands.to_vec();
-            own.retain(|command| before.flags_of_command(command).contains(&start.flag));
-            review::summary(&caller.environment, before, &after, &own)
+            let mut of_flag = commands.to_vec();
+            of_flag.retain(|command| before.flags_of_command(command).contains(&start.flag));
+            review::summary(&caller.environment, before, &after, &of_flag)
         }
     };
     let schedules = record.steps.iter_mut().flat_map(|step| &mut step.schedule);

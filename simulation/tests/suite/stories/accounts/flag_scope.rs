@@ -393,8 +393,8 @@ fn no_write_of_a_limited_token_cancels_another_flags_launch_or_keeps_it_on() {
                 };
                 admin.run(&format!("change submit --id joint --reason Sale {parts}"));
 
-                let own = tuner.json("schedule list --flag cart");
-                let line = write.replace("PART", own["schedules"][0]["name"].as_str().unwrap());
+                let listed = tuner.json("schedule list --flag cart");
+                let line = write.replace("PART", listed["schedules"][0]["name"].as_str().unwrap());
                 let output = tuner.confirming().attempt(&line);
                 assert_eq!(leak(&line, &(output.stdout + &output.stderr)), None);
                 let other = admin.json("schedule list --flag aardvark");

@@ -710,7 +710,7 @@ fn files_and_their_plan_can_be_larger_than_any_other_request() {
 
         // The node reads a limited token's request twice.
         let admin = operator.add("admin", "admin");
-        let viewer = admin.add_with("viewer", "--role view --flag-prefix cart");
+        let viewer = admin.add_with("viewer", "--role view --flags cart");
         let report = outcome(&viewer, &format!("plan {path}"), CONFLICT);
         assert_says(text(&report["conflicts"][0]), "flags.cart: ");
     });

@@ -270,7 +270,8 @@ fn requested_rules_keep_the_audience_of_an_experiment_through_a_refresh() {
 
         // A node of an earlier release would drop the field from the stored request.
         let stored = &operator.json("change show c")["operations"][0]["setFlag"];
-        assert_eq!(stored["keepExperimentAudience"], false);
+        assert!(stored["flag"].is_object(), "{stored}");
+        assert_eq!(stored.get("keepExperimentAudience"), None);
 
         let etag = &operator.json("change show c")["etag"];
         operator.run(&format!("--yes {APPROVE} --etag {etag}"));
@@ -382,7 +383,7 @@ fn a_conflict_tells_nothing_of_a_flag_outside_the_tokens_scope() {
         let read = operator.flag("cart");
         let admin = operator.add("admin", "admin");
         admin.run("flag force cart --unit user-1 --variant on");
-        let outsider = admin.add_with("shop", "--role edit --flag-prefix shop-");
+        let outsider = admin.add_with("shop", "--role edit --flags shop-");
 
         let change = change_of(&[json!({"setFlag": override_of(&read, "user-1", "off")})]);
         for method in ["ChangeService/PreviewChange", "ChangeService/SubmitChange"] {
