@@ -1,7 +1,7 @@
 //! A flag's rules: each reads as a sentence, and opens for editing in place.
 
 use featureops_evaluation::lint;
-use featureops_proto::internal::flag::{off_variant, plain_condition};
+use featureops_proto::internal::flag::{keep_clocks, off_variant, plain_condition};
 use featureops_text::internal::serving::sentence;
 
 use super::rule_form::{RAMP_FIELDS, RuleForm, VARIANT, prefix, shares_field};
@@ -178,8 +178,15 @@ fn rule_line(
         }
     };
 
-    let gets = rule
-        .as_ref()
+    // The form has no field for a ramp's clock.
+    let mut shown = v1::Flag {
+        rules: rule.into_iter().collect(),
+        ..Default::default()
+    };
+    keep_clocks(&mut shown, flag);
+    let gets = shown
+        .rules
+        .first()
         .map(|rule| {
             with_holdouts(cx, flag, rule)
                 .unwrap_or_else(|| sentences::served(flag, rule, cx.now_ms))

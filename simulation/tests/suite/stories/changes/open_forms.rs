@@ -370,3 +370,17 @@ fn a_flag_differs_if_a_segment_that_it_reaches_has_other_users() {
         }
     });
 }
+
+#[test]
+fn the_editor_shows_the_share_at_which_a_held_ramp_stands() {
+    with_colleagues(|story, ada, browser| {
+        ada.run("flag create feed");
+        ada.run(
+            r#"flag set feed --update --rule 'always -> ramp on from 20% at "2026-01-01T01:00:00Z" to 100% at "2026-01-01T03:00:00Z" else off'"#,
+        );
+        ada.run("freeze add --for 5h --reason Sale");
+        story.skip(2 * HOUR);
+
+        assert_says(&browser.open("flags/feed"), "held at 20%");
+    });
+}
