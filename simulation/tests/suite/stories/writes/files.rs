@@ -701,12 +701,15 @@ fn files_and_their_plan_can_be_larger_than_any_other_request() {
     play(|operator| {
         operator.run("flag create cart");
         let large = json!({"variants": {"long": "x".repeat(180_000)}, "defaultVariant": "long"});
-        let mut flags: Value = (0..26)
-            .map(|number| (format!("cart-{number}"), large.clone()))
-            .collect();
+        for file in ["first", "second"] {
+            let flags: Value = (0..13)
+                .map(|number| (format!("cart-{file}-{number}"), large.clone()))
+                .collect();
+            let document = json!({"flags": flags}).to_string();
+            write(operator, &format!("{file}.json"), &document);
+        }
         // With a conflict the plan is not submitted, which one request could not do.
-        flags["cart"] = turned_on();
-        let path = keep(operator, json!({"flags": flags}));
+        let path = folder_of(&keep(operator, json!({"flags": {"cart": turned_on()}})));
 
         // The node reads a limited token's request twice.
         let admin = operator.add("admin", "admin");
