@@ -246,7 +246,8 @@ impl State {
     /// Gives the new rising ramps of a late schedule the clocks of ramps that have stood still since its time.
     /// The write that follows takes them over, as it does for a ramp that comes back.
     pub(crate) fn delay_scheduled_ramps(&mut self, schedule: &ScheduleRecord, written: &Flag) {
-        let (due_ms, now_ms) = (schedules::time_ms(schedule), self.log_time_ms());
+        let due_ms = schedules::time_ms(schedule);
+        let now_ms = self.log_time_ms();
         if self.is_below_current_level() || ends_a_change(schedule) || now_ms - due_ms <= ON_TIME_MS
         {
             return;
