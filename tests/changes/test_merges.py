@@ -1,5 +1,11 @@
 """A write changes only what it names: two people's edits both stay, or their conflict is named."""
 
+import os
+import subprocess
+import tempfile
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
 from changes.session import HERE, Forms, NodeTest, console_page, get_flag, review_form, soon
 from changes.test_files import FilesTest
 from harness import wait_for
@@ -44,6 +50,41 @@ class DelayedWrites(MergeTest):
         console_page(node, "changes/up", form, "move")
         self.await_schedules()
         self.assertEqual(get_flag(node, "fee")["variants"], {"small": 5, "large": 8})
+
+
+class Items(MergeTest):
+    def put_small(self, price: int, meanwhile: str, options: str = "") -> subprocess.CompletedProcess[str]:
+        """Sets a price, while a colleague edits the flag. The command reads the flag, and then waits for a pipe."""
+        pipe = Path(self.enterContext(tempfile.TemporaryDirectory()), "price")
+        os.mkfifo(pipe)
+        writers: list[int] = []
+
+        def has_reader() -> bool:
+            writers.append(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK))
+            return True
+
+        with ThreadPoolExecutor() as pool:
+            command = pool.submit(self.node.attempt, f"flag set fee --update --put-variant small=@{pipe} {options}")
+            wait_for("the command's read", has_reader, pause=0.02, ignoring=(OSError,))
+            with open(writers[0], "w") as writer:
+                self.node.run(f"flag set fee --update {meanwhile}")
+                writer.write(str(price))
+            return command.result()
+
+    def test_an_item_is_merged_with_what_is_written_while_its_command_runs(self) -> None:
+        node = self.node
+        node.run(f"flag set fee {PRICES}")
+        merged = self.put_small(5, "--put-variant large=8 --owner bo")
+        self.assertEqual(merged.returncode, 0, merged.stderr)
+        flag = get_flag(node, "fee")
+        self.assertEqual((flag["variants"], flag["owner"]), ({"small": 5, "large": 8}, "bo"))
+
+        conflict = self.put_small(6, "--put-variant small=3")
+        self.assertIn("the variant small, which has been set to 3", conflict.stderr)
+        etag = get_flag(node, "fee")["etag"]
+        self.assertEqual(self.put_small(6, "--owner ada", f"--etag {etag}").returncode, 5)
+        self.assertEqual(self.put_small(6, "--owner bo", "--default large").returncode, 5)
+        self.assertEqual(get_flag(node, "fee")["variants"], {"small": 3, "large": 8})
 
 
 class Editors(MergeTest):

@@ -226,7 +226,7 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     {
         args.items.apply(before, &mut flag, &mut mask)?;
 
-        // The other items are written as they were read.
+        // The other items are written as they were read, unless the node merges them.
         if etag.is_empty() {
             etag.clone_from(&before.etag);
         }
@@ -264,9 +264,14 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
 
     // The node can then tell an attribute that was removed from the copy from one that was never named.
     let copied = live.filter(|live| guarded && live.etag == etag);
+    let base = if merges_items(session, &args, &replaced_lists) {
+        live
+    } else {
+        copied
+    };
     let request = v1::SetFlagRequest {
         flag: Some(flag),
-        base: copied.map(featureops_proto::internal::flag::definition),
+        base: base.map(featureops_proto::internal::flag::definition),
         update_mask: args
             .update
             .then_some(prost_types::FieldMask { paths: mask }),
@@ -296,6 +301,17 @@ pub async fn set(session: &Session, args: SetArgs) -> Result<(), Failure> {
     }
 
     show_written(session, &flag, verb(args.write.dry_run, "set", "would set"))
+}
+
+/// Whether the node is to merge the command's items with what others have written since the command read the flag.
+///
+/// A write with a base is merged in all of its fields, and then names only those that it changes. That would change the meaning
+/// of `other_fields`, and of a write in a change request. Those are refused by their etag instead.
+fn merges_items(session: &Session, args: &SetArgs, other_fields: &[String]) -> bool {
+    !args.items.is_empty()
+        && other_fields.is_empty()
+        && args.etag.is_none()
+        && session.client.recording().is_none()
 }
 
 /// The flag that a command replaces or edits. Only an edit of one of its items cannot do without it.
