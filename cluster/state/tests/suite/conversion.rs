@@ -468,6 +468,26 @@ fn an_order_that_is_older_than_the_kept_versions_still_returns() {
     assert_eq!(returned.runs[0].arm, 1, "off has the first buckets again");
 }
 
+/// A request from before the raise has seen no planner, which would go on from the split by account.
+#[test]
+fn an_unplanned_share_passes_over_a_split_at_zero_for_its_hash() {
+    let mut old = with_banner(ROLLING_LEVEL);
+    make(&mut old, Edit::Rule(1, share(30, true, By::Vendor)));
+    make(&mut old, Edit::Rule(1, share(0, true, By::Account)));
+    make(&mut old, Edit::Rule(1, Serving::Variant("off")));
+
+    let mut raised = raised_copy(&old);
+    for driver in [&mut old, &mut raised] {
+        make(driver, Edit::Rule(1, share(40, false, By::User)));
+    }
+    assert_eq!(rules_of(&raised), rules_of(&old));
+
+    let Some(Serve::Split(returned)) = rules_of(&raised).remove(0).serve else {
+        panic!("the share is no split")
+    };
+    assert_eq!(returned.hashing.unwrap().seed, "banner.salt");
+}
+
 #[test]
 fn the_kept_versions_tell_an_audiences_attribute_and_the_earlier_default() {
     for level in [ROLLING_LEVEL - 1, ROLLING_LEVEL] {

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use super::super::{Caller, items, play};
+use crate::stories::assert_says;
 
 const USAGE: u8 = 2;
 const REFUSED: u8 = 4;
@@ -157,6 +158,20 @@ fn a_schedule_removes_no_rules_that_an_earlier_one_keeps() {
         operator.assert_ends(for_spain, REFUSED, "will be off by then");
 
         operator.run_all(&["flag on wallet --restore --at +2h", for_spain]);
+        operator.await_schedules();
+        assert_eq!(served(operator), ["on", "on"]);
+    });
+}
+
+#[test]
+fn a_stop_before_a_pending_release_goes_ahead_and_names_the_loss_of_rules() {
+    play(|operator| {
+        create_for_teams(operator);
+        operator.run(r#"flag on wallet --for 'country = "ES"' --at +3h"#);
+        let review = operator.run("flag off wallet --at +1h");
+        assert_says(&review, "will then remove rules that the flag keeps");
+
+        operator.run("flag on wallet --restore --at +2h");
         operator.await_schedules();
         assert_eq!(served(operator), ["on", "on"]);
     });
