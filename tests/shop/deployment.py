@@ -117,7 +117,10 @@ class Deployment:
         """Runs a Flask application under OpenTelemetry's automatic instrumentation."""
         instrument = str(Path(sys.executable).with_name("opentelemetry-instrument"))
         flask = [sys.executable, "-m", "flask", "--app", str(Path(__file__).resolve().with_name(source))]
-        self.spawn(name, [instrument, *flask, "run", "--port", address.split(":")[1]], variables | self.clock)
+        # Flask writes to the service's log file only if no other handler takes its warnings.
+        exported_logs = {"OTEL_PYTHON_LOG_HANDLER_LEVEL": "error"}
+        command = [instrument, *flask, "run", "--port", address.split(":")[1]]
+        self.spawn(name, command, exported_logs | variables | self.clock)
         self.wait_until_serving(name, address, "/")
 
     def start_even_split(self, flag: str, options: str) -> None:

@@ -114,8 +114,10 @@ def smoke(deployment: Deployment, seed: int) -> list[bool]:
     """One day on one node: featureops must have counted exactly what the visitors did."""
     visitors = 60
     traffic = Traffic(deployment.shop, seed)
-    with deployment.open_shop():
+    # On some days no checkout fails, so the shop also exports its access log. Correlation keeps a copy in shop.log.
+    with deployment.open_shop(OTEL_PYTHON_LOG_HANDLER_LEVEL="info", OTEL_PYTHON_LOG_CORRELATION="true"):
         print(describe(traffic.run_day(0, {"coffee": visitors, "grinder": visitors})))
+    wait_until("the shop's log lines", lambda: deployment.cluster.read("telemetry show").get("logs"))
     wait_until("the product page's spans", lambda: spans(deployment, WINNER).total() >= visitors)
     groups = [traffic.group("coffee", offer) for offer in ("plain", "free shipping")]
     seen = [len(group) for group in groups]
