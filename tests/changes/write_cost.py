@@ -1,7 +1,7 @@
 """Compares what a write costs with FEATUREOPS_OLDER_BIN and with FEATUREOPS_BIN, in one run.
 
 Both nodes get the same flags, of which some have a rollout or an experiment. They take turns in short rounds, so that
-a busy machine slows both alike. The run fails if the median round costs over a quarter more with the newer binary.
+a busy machine slows both alike. The run fails if the median round costs over a tenth more with the newer binary.
 """
 
 import argparse
@@ -18,7 +18,7 @@ from pathlib import Path
 from harness import BINARY, RUN_VARIABLES, Client, free_address, spawn, temporary_folder, wait_for
 
 HERE = "environments/production"
-MAX_RATIO = 1.25
+MAX_RATIO = 1.1
 IMPORTED_AT_ONCE = 500
 RELEASES_OF_EACH_KIND = 5
 # Without a rollout or an experiment, with a rollout, and with an experiment.
