@@ -282,19 +282,19 @@ fn lists_all(all: &[Value], some: &[Value]) -> bool {
     })
 }
 
-fn text(value: Option<&Value>) -> Option<&str> {
-    string_of(value?)
-}
-
 fn number(value: Option<&Value>) -> Option<f64> {
     number_of(value?)
 }
 
 fn texts<'c>(one: &'c Condition, other: &'c Condition) -> Option<(&'c str, &'c str)> {
-    let ([one], [other]) = (one.values.as_slice(), other.values.as_slice()) else {
+    Some((only_text(one)?, only_text(other)?))
+}
+
+fn only_text(condition: &Condition) -> Option<&str> {
+    let [value] = condition.values.as_slice() else {
         return None;
     };
-    Some((text(Some(one))?, text(Some(other))?))
+    string_of(value)
 }
 
 fn numbers(one: &Condition, other: &Condition) -> Option<(f64, f64)> {
