@@ -22,6 +22,8 @@ use featureops_text::format::key_of;
 
 use super::{Outcome, Timeline, Version, plan_whole};
 use crate::plan::{self, Base, Planned, Source, Wanted};
+use crate::targeting::end::without_dormant_rules;
+use crate::targeting::intent;
 use crate::targeting::share::same_conditions;
 
 /// Something that is played again.
@@ -43,6 +45,15 @@ impl<'a> Event<'a> {
         }
     }
 
+    /// Whether it is the edit that began the timed change which this schedule ends.
+    fn begins(self, schedule: &Schedule) -> bool {
+        let Self::Edit(_, written) = self else {
+            return false;
+        };
+        let end = schedule.intent.as_deref();
+        end.is_some_and(|end| is_active(end) && end.flag_version == written.flag.flag_version)
+    }
+
     /// Its place in the planned order. Schedules of one time run by name, and before an edit of that time.
     fn place(self) -> (i64, bool, &'a str) {
         match self {
@@ -62,6 +73,12 @@ fn planned_ms(schedule: &Schedule) -> i64 {
 fn starts(schedule: &Schedule, end: &ScheduleIntent) -> bool {
     let intent = schedule.intent.as_deref();
     end.is_end && intent.is_some_and(|start| !start.is_end && start.change == end.change)
+}
+
+/// Whether an edit turned the flag on with other rules than those that it kept while it was off.
+fn replaces_dormant_rules(read: &Flag, written: &Flag) -> bool {
+    let decides_users = |path: &String| matches!(path.as_str(), "rules" | "default_variant");
+    read.disabled && !written.disabled && differing(read, written).iter().any(decides_users)
 }
 
 /// Gives each rule the id that its audience's rule has now, so that it keeps its buckets and its rollout.
@@ -180,17 +197,34 @@ impl Timeline {
         Ok(remark)
     }
 
+    /// Takes up the end of the timed edit that comes next. It returns to the flag as the events before that edit have left it.
+    fn begin_again(&mut self, mut schedule: Schedule) {
+        if let Some(end) = schedule.intent.as_deref_mut() {
+            intent::return_to(end, &self.flag);
+        }
+        self.pending.push(schedule);
+    }
+
     /// Makes an edit's changes again, which win over those of the schedules before it. `None` if the two cannot be merged.
     fn edit_again(&mut self, read: &Flag, written: &Flag) -> Option<()> {
         if differing(read, written).is_empty() {
             return Some(());
         }
+
+        // What the late schedule has added to the dormant rules goes with them.
+        let mut base = read.clone();
+        let mut current = self.current();
+        if self.flag.disabled && replaces_dormant_rules(read, written) {
+            base = without_dormant_rules(read);
+            current.flag = Some(without_dormant_rules(&self.flag));
+        }
+
         let wanted = Wanted {
             flag: written,
             paths: None,
             source: Source::Exact,
         };
-        let planned = plan::plan(Base::Read(read), wanted, &self.current())
+        let planned = plan::plan(Base::Read(&base), wanted, &current)
             .and_then(Planned::prevailing)
             .ok()?;
 
@@ -262,6 +296,9 @@ impl Timeline {
         let events = self.events(late, done, self.past.split_at(base).1);
 
         let mut played = self.rewound(self.past.split_at(base + 1).0, &events);
+        let ends_an_edit = |end: &mut Schedule| events.iter().any(|event| event.begins(end));
+        let mut unbegun: Vec<Schedule> = played.pending.extract_if(.., ends_an_edit).collect();
+
         let mut remark = String::new();
         for event in events {
             match event {
@@ -274,6 +311,9 @@ impl Timeline {
                 // If it would have failed at its time too, its end does nothing.
                 Event::Missed(schedule) => drop(played.run_again(schedule)),
                 Event::Edit(read, written) => {
+                    for end in unbegun.extract_if(.., |end| event.begins(end)) {
+                        played.begin_again(end);
+                    }
                     played
                         .edit_again(&read.flag, &written.flag)
                         .ok_or(overtaken)?;

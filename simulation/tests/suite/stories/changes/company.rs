@@ -796,10 +796,12 @@ impl<'a> Company<'a> {
 
     /// People act at the start of an hour, when no schedule is due.
     pub fn take(&mut self, step: &Step) -> Checked {
-        // The reference cannot put an edit among steps that ran out of order. The stories of `pairs::unheld` play that.
-        if self.teams[step.team].passed.is_none() || !step.action.can_change_production() {
-            self.act(step.team, step.action)?;
-        }
+        let read = self.teams[step.team].production.clone();
+        self.act(step.team, step.action)?;
+        let now = self.now();
+        let team = &mut self.teams[step.team];
+        late::note_edit(&mut team.passed, read, &team.production, now);
+
         self.compare()?;
         self.compare_timeline(&self.teams[step.team])?;
         if step.hours_after > 0 {

@@ -1,7 +1,8 @@
 //! The steps of a flag that a kill switch or a prerequisite has held.
 //!
 //! The node may hold a step in doubt, and spaces late ones. So it says when each step ran, and the reference says what the
-//! step did and whether it was allowed. A step that later ones have passed must leave the flag as if all had run in their order.
+//! step did and whether it was allowed. A step that later ones have passed must leave the flag as if all had run in their order,
+//! with people's edits between them.
 
 use std::collections::BTreeSet;
 
@@ -15,11 +16,20 @@ fn time_of(schedule: &Schedule) -> i64 {
     schedule.time.unwrap().seconds
 }
 
+/// What a person or CI did at a time, as the flag before and after it.
+struct Edit {
+    time: i64,
+    read: Flag,
+    written: Flag,
+}
+
 /// What has happened since a step ran ahead of one that still waits.
 pub struct Passed {
     before: Flag,
     /// The times of the steps that count as run since.
     steps: BTreeSet<i64>,
+    /// Oldest first.
+    edits: Vec<Edit>,
 }
 
 impl Passed {
@@ -30,6 +40,7 @@ impl Passed {
                 ..flag.clone()
             },
             steps: BTreeSet::new(),
+            edits: Vec::new(),
         }
     }
 
@@ -37,15 +48,40 @@ impl Passed {
         self.steps.last().is_some_and(|last| *last > due)
     }
 
-    /// The flag after the steps in their planned order.
+    /// The flag after the steps and the edits in the order of their times.
     fn in_order(&self) -> Flag {
         let mut flag = self.before.clone();
+        let mut edits = self.edits.iter().peekable();
         for due in &self.steps {
+            while let Some(edit) = edits.next_if(|edit| edit.time < *due) {
+                flag.edit_again(&edit.read, &edit.written);
+            }
             if flag.steps().any(|step| step == *due) {
                 flag.run(*due);
             }
         }
+
+        for edit in edits {
+            flag.edit_again(&edit.read, &edit.written);
+        }
         flag
+    }
+}
+
+/// Forgets what has happened once no step that was passed waits any more.
+fn forget_if_caught_up(passed: &mut Option<Passed>, flag: &Flag) {
+    passed.take_if(|since| flag.next_due().is_none_or(|due| !since.is_ahead_of(due)));
+}
+
+/// Keeps an edit for the step that was passed, if one still waits.
+pub fn note_edit(passed: &mut Option<Passed>, read: Flag, written: &Flag, now: i64) {
+    forget_if_caught_up(passed, written);
+    if let Some(since) = passed {
+        since.edits.push(Edit {
+            time: now,
+            read,
+            written: written.clone(),
+        });
     }
 }
 
@@ -59,9 +95,7 @@ fn run(flag: &mut Flag, passed: &mut Option<Passed>, due: i64) {
 
     since.steps.insert(due);
     if since.is_ahead_of(due) {
-        let failed = std::mem::take(&mut flag.failed);
-        *flag = since.in_order();
-        flag.failed.extend(failed);
+        flag.catch_up(due, since.in_order());
     } else {
         flag.run(due);
     }
@@ -129,7 +163,7 @@ pub fn follow(
         }
     }
 
-    passed.take_if(|since| flag.next_due().is_none_or(|due| !since.is_ahead_of(due)));
+    forget_if_caught_up(passed, flag);
 
     let waiting_decrease = flag
         .waiting

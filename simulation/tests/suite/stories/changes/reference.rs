@@ -121,6 +121,33 @@ impl Table {
         Some(table)
     }
 
+    /// The table with what an edit changed from `read` to `written`. The edit wins where both have changed.
+    fn edited_again(&self, read: &Self, written: &Self) -> Self {
+        let differs = |audience: &Audience| {
+            read.entry(*audience) != written.entry(*audience)
+                || read.held_down.get(audience) != written.held_down.get(audience)
+        };
+        if self.is_off && read.is_off && !written.is_off && AUDIENCES.iter().any(differs) {
+            let served = self.switched_on();
+            return served.edited_again(&read.switched_on(), written);
+        }
+
+        let mut table = self.clone();
+        for audience in AUDIENCES.into_iter().filter(differs) {
+            table.set(audience, written.entry(audience));
+            if let Some(percent) = written.held_down.get(&audience) {
+                table.held_down.insert(audience, *percent);
+            }
+        }
+        if read.is_off != written.is_off {
+            table.is_off = written.is_off;
+        }
+        if read.has_prerequisite != written.has_prerequisite {
+            table.has_prerequisite = written.has_prerequisite;
+        }
+        table
+    }
+
     /// A rollout or a ship leaves the other audiences as they are.
     pub fn released_to(&self, audience: Audience) -> Self {
         let mut table = self.clone();
@@ -186,6 +213,13 @@ impl Timed {
             before: Table::default(),
             absorbed: BTreeMap::new(),
         }
+    }
+
+    /// Whether the list has this change with the same times.
+    fn is_among(&self, changes: &[Self]) -> bool {
+        changes
+            .iter()
+            .any(|other| other.id == self.id && other.start == self.start && other.end == self.end)
     }
 
     /// `later` are the changes that began after this one, and are still active.
@@ -319,6 +353,46 @@ impl Flag {
     /// A person or CI changes the flag at once.
     pub fn write(&mut self, table: Table) {
         self.replace(table, false);
+    }
+
+    /// Repeats an edit that made `written` of `read`, with the changes that it scheduled, began, moved or cancelled.
+    pub fn edit_again(&mut self, read: &Self, written: &Self) {
+        let before = self.table.clone();
+        self.write(before.edited_again(&read.table, &written.table));
+
+        self.waiting
+            .retain(|change| !change.is_among(&read.waiting) || change.is_among(&written.waiting));
+        let scheduled = written.waiting.iter();
+        self.waiting.extend(
+            scheduled
+                .filter(|change| !change.is_among(&read.waiting))
+                .cloned(),
+        );
+
+        let was_active = |change: &Timed| read.active.iter().any(|old| old.id == change.id);
+        self.active.retain_mut(|change| {
+            match written.active.iter().find(|kept| kept.id == change.id) {
+                Some(kept) => {
+                    change.end = kept.end;
+                    true
+                }
+                None => !was_active(change),
+            }
+        });
+        for begun in written.active.iter().filter(|change| !was_active(change)) {
+            self.active.push(Timed {
+                before: before.clone(),
+                ..begun.clone()
+            });
+        }
+    }
+
+    /// Runs a step that later ones have passed, as one write. `played` is the flag after all of them in their planned order.
+    pub fn catch_up(&mut self, due: i64, played: Self) {
+        self.take_start(due);
+        self.replace(played.table, true);
+        self.active = played.active;
+        self.failed.extend(played.failed);
     }
 
     fn begin(&mut self, change: Timed, is_scheduled: bool) {

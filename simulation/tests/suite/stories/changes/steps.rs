@@ -48,22 +48,6 @@ pub enum Action {
     },
 }
 
-impl Action {
-    /// Whether it may change the rules or the schedules of the team's flag in production.
-    pub const fn can_change_production(self) -> bool {
-        !matches!(
-            self,
-            Self::Reject
-                | Self::EditStaging(_)
-                | Self::SetPrerequisiteFlag(_)
-                | Self::LetInternsIntoSegment(_)
-                | Self::Trip
-                | Self::Resume
-                | Self::Relabel
-        )
-    }
-}
-
 #[derive(Debug, Clone, Copy)]
 pub struct Step {
     pub team: usize,
