@@ -84,6 +84,7 @@ impl State {
     }
 
     /// An entry decides what the next `apply` writes, so it takes the right to edit its flag.
+    /// Teams share a folder, so an entry for another team's flag stays as it was recorded until someone with that right applies it.
     pub(super) fn record_file(
         &mut self,
         author: &Context,
@@ -98,6 +99,7 @@ impl State {
             .map(|stored_file| stored_file.value)
             .unwrap_or_default();
 
+        let is_editor = self.may(&author.principal, Role::Edit, &key(environment, ""));
         for (path, entry) in &file.entries {
             let flag = path
                 .strip_prefix("flags.")
@@ -108,6 +110,9 @@ impl State {
             if !(self.may(&author.principal, Role::Edit, &flag)
                 || change.needs_approval && self.may_request(&author.principal, &flag))
             {
+                if is_editor && !self.is_below_current_level() {
+                    continue;
+                }
                 let message = format!(
                     "the file has changed for {path}, which {} may not edit",
                     author.principal.id

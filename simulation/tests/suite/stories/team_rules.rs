@@ -1,6 +1,6 @@
 //! Approval, teams and freezes also bind a write's later effects.
 
-use featureops_simulation::story::{HOUR, MINUTE, Story};
+use featureops_simulation::story::{HOUR, MINUTE, SECOND, Story};
 use serde_json::json;
 
 use super::assert_says;
@@ -127,5 +127,48 @@ fn an_agent_with_a_persons_token_raises_nothing_that_is_held() {
         assert_says(&admin.run("flag get wallet"), "100% off");
         apply("turn off banner");
         assert_says(&admin.run("flag get banner"), "100% off");
+    });
+}
+
+#[test]
+fn members_of_two_teams_apply_one_folder() {
+    Story::play(1, |story| {
+        let admin = story.operator().invite("admin", "--role admin");
+        let [anna, carl] = [("anna", "pay"), ("carl", "find")].map(|(name, team)| {
+            let member = admin.invite(name, "--role member --role edit/teams");
+            admin.run(&format!("team set {team} --member {name}"));
+            member.run(&format!("flag create {team}-bar --description {team}-one"));
+            member
+        });
+        let folder = story.file("flags/README.md", "").replace("/README.md", "");
+        let path = format!("{folder}/flags.yaml");
+        let export = format!("export --into {folder}");
+        let apply = format!("apply {folder}");
+        let rewrite = |old: &str, new: &str| {
+            let text = std::fs::read_to_string(&path).unwrap();
+            std::fs::write(&path, text.replace(old, new)).unwrap();
+        };
+        let description =
+            |flag: &str| admin.json(&format!("flag get {flag}"))["description"].clone();
+
+        anna.run(&export);
+        rewrite("pay-one", "pay-two");
+        anna.run(&apply);
+        assert_eq!(description("pay-bar"), "pay-two");
+
+        // The other team's drift is copied back, and stays.
+        story.wait(2 * SECOND);
+        carl.run("flag on find-bar");
+        story.wait(2 * SECOND);
+        anna.run(&export);
+        rewrite("pay-two", "pay-three");
+        anna.run(&apply);
+        assert_eq!(description("pay-bar"), "pay-three");
+        assert_says(&admin.run("flag get find-bar"), "100% on");
+
+        rewrite("find-one", "find-two");
+        assert_says(&anna.attempt(&apply).stderr, "belongs to the team find");
+        carl.run(&apply);
+        assert_eq!(description("find-bar"), "find-two");
     });
 }
