@@ -2,7 +2,6 @@
 
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::{ImportFlags, SetFlag};
-use featureops_proto::v1::change_rollout_request::Action as RolloutAction;
 use featureops_proto::v1::principal::Kind;
 use featureops_proto::v1::{Environment, Flag, Principal};
 
@@ -30,25 +29,6 @@ impl State {
             return self.widens_in_freeze(command, &id);
         }
         self.is_frozen_for_agents(&id.0) && self.raises_exposure(command, &id)
-    }
-
-    /// Whether the command may raise exposure that a hold would keep an agent from raising, whoever gives it.
-    #[must_use]
-    pub fn raises_held_exposure(&self, command: &C) -> bool {
-        let id = subject_of(command);
-        let is_held = |flag: &String| self.is_blocked(&key(&id.0, flag), Mover::Agent);
-        let reaches_held =
-            |flag: &String| is_held(flag) || self.resting_on(&id.0, flag).iter().any(is_held);
-        if !self.is_frozen_for_agents(&id.0)
-            && !self.concerns(command).flags.iter().any(reaches_held)
-        {
-            return false;
-        }
-
-        // A resume sets aside what the rollout's guardrails have seen.
-        let resumes =
-            matches!(command, C::ChangeRollout(change) if change.action() == RolloutAction::Resume);
-        resumes || self.raises_exposure(command, &id)
     }
 
     fn is_frozen_for_agents(&self, environment: &str) -> bool {

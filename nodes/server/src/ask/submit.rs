@@ -6,7 +6,6 @@ use featureops_api::rpc::change_service_server::ChangeService as _;
 use featureops_core::access::grant;
 use featureops_core::{consequences, refusal, request};
 use featureops_proto::ErrorCode;
-use featureops_proto::log::Entry;
 use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{
     self, ApplyPlanResponse, AskPlan, AskStep, ChangeRequest, change_request,
@@ -103,31 +102,15 @@ fn authorize_trips(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
     Ok(())
 }
 
-/// Binds an agent that has a person's token by freezes and guardrails' pauses. The state machine takes it for that person.
-pub async fn check_agent_may_apply(caller: &Caller, plan: &AskPlan) -> Result<(), Status> {
+/// Refuses an agent that has a person's token. The state machine would take it for that person, and apply no limit of agents.
+pub fn check_agent_may_apply(caller: &Caller) -> Result<(), Status> {
     if !caller.is_agent_with_persons_token() {
-        return Ok(());
-    }
-    let Some(change) = change_of(caller, plan, "") else {
-        return Ok(());
-    };
-
-    let record = changes::prepare(caller, change).await?;
-    let is_held = caller.host.replica.read(|state| {
-        record
-            .steps
-            .iter()
-            .filter_map(|step| Entry::decode(step.entry.as_slice()).ok()?.command)
-            .any(|command| state.raises_held_exposure(&command))
-    });
-    if !is_held {
         return Ok(());
     }
 
     let message = format!(
-        "a freeze or a guardrail holds traffic increases in {}, so an agent needs a person's approval for this change; \
-         submit it as a change request",
-        caller.environment
+        "{} is a person's token, so an agent can only request approval with it; give the agent a token with the role agent",
+        caller.principal.id
     );
     Err(refusal::coded(ErrorCode::NotPermitted, message))
 }

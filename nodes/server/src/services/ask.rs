@@ -56,7 +56,7 @@ impl AskService for Asks {
         };
 
         if !request.request_approval {
-            Box::pin(ask::submit::check_agent_may_apply(&caller, &plan)).await?;
+            ask::submit::check_agent_may_apply(&caller)?;
         }
         if plan.flag.is_empty()
             || request.request_approval

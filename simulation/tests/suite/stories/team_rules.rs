@@ -1,6 +1,6 @@
 //! Approval, teams and freezes also bind a write's later effects.
 
-use featureops_simulation::story::{HOUR, MINUTE, SECOND, Story};
+use featureops_simulation::story::{HOUR, MINUTE, Person, SECOND, Story};
 use serde_json::json;
 
 use super::assert_says;
@@ -102,31 +102,45 @@ fn a_duration_that_ends_in_a_freeze_turns_on_no_flag() {
 }
 
 #[test]
-fn an_agent_with_a_persons_token_raises_nothing_that_is_held() {
+fn an_agent_applies_nothing_with_a_persons_token_and_raises_nothing_that_is_held() {
     Story::play(1, |story| {
         let admin = story.operator().invite("admin", "--role admin");
         let developer = admin.invite("developer", "--role edit");
+        let agent = admin.invite("coder", "--role agent");
         for flag in ["wallet", "banner", "search"] {
             admin.run(&format!("flag create {flag}"));
         }
         admin.run("rollout start search --by-time --stages 30:1h,100");
         admin.run("alarm search --source pager --reason errors");
 
-        let address = mcp::start_server(story, &developer);
-        let apply = |text: &str| {
+        let address = mcp::start_server(story, &agent);
+        let call = |holder: &Person<'_>, tool: &str, text: &str| {
             let arguments = json!({"text": text, "reason": "Test"});
-            mcp::call_tool(story, &developer, &address, "apply_change", &arguments).to_string()
+            mcp::call_tool(story, holder, &address, tool, &arguments)
         };
-        let refusal = "an agent needs a person's approval";
-        assert_says(&apply("turn on search"), refusal);
+        let refused = call(&developer, "apply_change", "turn on banner");
+        assert_says(&refused.to_string(), "a token with the role agent");
+        assert_says(&admin.run("flag get banner"), "100% off");
+
+        let apply = |text: &str| call(&agent, "apply_change", text).to_string();
+        assert_eq!(
+            call(&agent, "apply_change", "turn on search")["isError"],
+            true
+        );
         apply("turn on banner");
         assert_says(&admin.run("flag get banner"), "100% on");
 
         admin.run("freeze add --for 3h --reason Holidays");
-        assert_says(&apply("turn on wallet"), refusal);
+        assert_says(
+            &apply("turn on wallet"),
+            "an agent needs a person's approval",
+        );
         assert_says(&admin.run("flag get wallet"), "100% off");
         apply("turn off banner");
         assert_says(&admin.run("flag get banner"), "100% off");
+
+        let queued = call(&developer, "queue_change", "turn on wallet");
+        assert_says(&queued.to_string(), "/changes/");
     });
 }
 

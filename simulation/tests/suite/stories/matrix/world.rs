@@ -71,6 +71,14 @@ impl Actor {
         }
     }
 
+    /// The roles of the actor's coding agent, which is limited to teams if the actor is.
+    pub const fn agents_roles(self) -> &'static str {
+        match self {
+            Self::Author | Self::Alone | Self::Agent => "--role agent",
+            Self::Outsider => "--role agent --role member",
+        }
+    }
+
     const fn rules(self) -> &'static [&'static str] {
         match self {
             Self::Author | Self::Agent => &[],
@@ -91,8 +99,8 @@ pub struct World<'a> {
     pub person: Person<'a>,
     /// An admin, who prepares the situation, approves requests and reads for the observers.
     pub colleague: Person<'a>,
-    /// Where the actor's MCP server listens, once it has been started.
-    pub mcp_address: OnceCell<String>,
+    /// The actor's coding agent, and where its MCP server listens, once that has been started.
+    pub mcp: OnceCell<(Person<'a>, String)>,
     /// The actor has chosen a password for the console.
     pub has_password: Cell<bool>,
     /// What `cart` has served at each share since its users were last drawn anew.
@@ -124,7 +132,7 @@ impl<'a> World<'a> {
             actor,
             person: colleague.invite(actor.name(), actor.roles()),
             colleague,
-            mcp_address: OnceCell::new(),
+            mcp: OnceCell::new(),
             has_password: Cell::default(),
             earlier_shares: RefCell::default(),
             unconfirmed: RefCell::default(),

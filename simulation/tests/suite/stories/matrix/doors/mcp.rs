@@ -54,19 +54,16 @@ pub fn call_tool(
 }
 
 pub fn apply_change(world: &World<'_>, sentence: &str) -> Answer {
-    let address = world
-        .mcp_address
-        .get_or_init(|| start_server(world.story, &world.person));
+    let (agent, address) = world.mcp.get_or_init(|| {
+        let name = format!("{}-coder", world.actor.name());
+        let agent = world.colleague.invite(&name, world.actor.agents_roles());
+        let address = start_server(world.story, &agent);
+        (agent, address)
+    });
     let call = |arguments: Value| {
         let actor = world.actor.name();
         world.note(&format!("{actor}: MCP apply_change {arguments}"));
-        call_tool(
-            world.story,
-            &world.person,
-            address,
-            "apply_change",
-            &arguments,
-        )
+        call_tool(world.story, agent, address, "apply_change", &arguments)
     };
 
     let mut result = call(json!({"text": sentence, "reason": REASON}));

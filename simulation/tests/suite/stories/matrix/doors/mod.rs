@@ -191,8 +191,10 @@ impl Door {
                 .form
                 .is_some_and(|form| form.buttons.contains(&"review")),
             Self::Ask => operation.sentence.is_some(),
-            // The tool leaves the kill switch to people.
-            Self::Mcp => operation.sentence.is_some() && !is_one_of(&["trip", "resume"]),
+            // An agent leaves the kill switch and the end of an experiment to people.
+            Self::Mcp => {
+                operation.sentence.is_some() && !is_one_of(&["trip", "resume", "experiment stop"])
+            }
         }
     }
 

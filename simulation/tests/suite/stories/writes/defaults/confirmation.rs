@@ -128,9 +128,10 @@ fn no_door_archives_a_flag_in_use_without_confirmation() {
             assert_says(findings.to_str().unwrap(), "FLAG_IN_USE");
         }
 
-        let address = mcp::start_server(admin.story, &admin);
+        let agent = admin.add("coder", "agent");
+        let address = mcp::start_server(admin.story, &agent);
         let arguments = json!({"text": "archive cart", "reason": "Tidy"});
-        let result = mcp::call_tool(admin.story, &admin, &address, "apply_change", &arguments);
+        let result = mcp::call_tool(admin.story, &agent, &address, "apply_change", &arguments);
         assert_says(&result.to_string(), "repeat the call with confirm");
 
         assert_eq!(admin.variant("cart", &json!({})), "on");
