@@ -109,13 +109,24 @@ impl ViableSchedules {
         Self { flags, names }
     }
 
-    /// Adds those that fail in the state after the write, unless a finding says so already.
+    /// Adds those that fail in the state after the write, unless a finding says so already. None that fails is said to run.
     pub fn add_failures(&self, after: &State, findings: &mut Findings) {
+        let failing: Vec<Step> = steps(after, &self.flags)
+            .filter(|step| step.failure.is_some())
+            .collect();
+        findings.items.retain(|finding| {
+            !matches!(finding.kind, Kind::ScheduleReleased { .. })
+                || failing
+                    .iter()
+                    .all(|step| step.schedule.name != finding.subject)
+        });
+
         let is_doomed = |name: &String| {
             let mut known = findings.items.iter();
             known.any(|finding| finding.subject == *name && finding.kind.is_destructive())
         };
-        let failures: Vec<Finding> = steps(after, &self.flags)
+        let failures: Vec<Finding> = failing
+            .into_iter()
             .filter(|step| {
                 self.names.contains(&step.schedule.name) && !is_doomed(&step.schedule.name)
             })

@@ -180,9 +180,11 @@ pub enum Kind {
         time_ms: i64,
         why: String,
     },
-    /// A freeze, a guardrail or a proposed rollback no longer holds a schedule that was due at this time, so it runs at once.
+    /// A freeze, a guardrail or a proposed rollback no longer holds a schedule that was due at this time.
     ScheduleReleased {
         time_ms: i64,
+        /// When it runs, if it keeps its distance from an earlier step. Otherwise it runs at once.
+        spaced_ms: Option<i64>,
     },
     /// A pending schedule of `flag` will change a variant's value during a release that starts, or else take users from it.
     ScheduleAhead {
@@ -406,7 +408,7 @@ impl State {
             items.extend(later::fading(self, before, old, new));
         }
         items.extend(experiments::lost_history(self, before, &after));
-        items.extend(standings::compare(reach, before, &after));
+        items.extend(standings::compare(self, reach, before, &after));
 
         items.sort_by_key(|finding| !finding.kind.is_destructive());
         Findings {

@@ -6,12 +6,18 @@ use super::flags::live;
 use super::picture::Picture;
 use super::reach::{Named, Reach};
 use super::{Finding, Kind};
+use crate::State;
 use crate::access::changes::part;
 use crate::standing::{Barrier, Progress, Reason, Shortfall, Standing, Subject};
 use crate::state::key;
 use crate::traffic::Hold;
 
-pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<Finding> {
+pub(super) fn compare(
+    state: &State,
+    reach: &Reach,
+    before: &Picture,
+    after: &Picture,
+) -> Vec<Finding> {
     let named = |standing: &Standing| reach.named(&key(part(&standing.name, 1), standing.flag()));
     let finding = |standing: &Standing, kind: Kind| Finding {
         subject: standing.name.clone(),
@@ -45,10 +51,17 @@ pub(super) fn compare(reach: &Reach, before: &Picture, after: &Picture) -> Vec<F
     });
 
     let released = after.standings.iter().filter_map(|(id, new)| {
+        if !is_released(before.standings.get(id)?, new, after.now_ms) {
+            return None;
+        }
+        let schedule = state
+            .schedules
+            .get(&key(part(&new.name, 1), part(&new.name, 3)))?;
         let kind = Kind::ScheduleReleased {
             time_ms: new.time_ms,
+            spaced_ms: state.spaced_time_ms(schedule),
         };
-        is_released(before.standings.get(id)?, new, after.now_ms).then(|| finding(new, kind))
+        Some(finding(new, kind))
     });
 
     ended
@@ -98,7 +111,7 @@ fn loses_history_sooner(old: Option<&Standing>, reason: &Reason) -> bool {
     reason.is_about_history() && !old.is_some_and(|old| old.reasons.iter().any(is_as_bad))
 }
 
-/// Whether a schedule that a hold has kept past its time now runs at once.
+/// Whether a schedule that a hold has kept past its time is now free to run.
 pub(super) fn is_released(old: &Standing, new: &Standing, now_ms: i64) -> bool {
     let holds = |reason: &Reason| {
         reason.hold().is_some() || matches!(reason, Reason::MissedInFreeze { .. })

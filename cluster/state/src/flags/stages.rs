@@ -228,6 +228,32 @@ impl State {
             || !self.keeps_pace(record)
     }
 
+    /// When an overdue schedule will run, if the overdue stages before it begin now. `None` if it runs at once.
+    pub(crate) fn spaced_time_ms(&self, record: &ScheduleRecord) -> Option<i64> {
+        if !self.keeps_pace(record) {
+            return None;
+        }
+        let queue = self.schedules.queue_of(&flag_of(record));
+        let stages = queue
+            .iter()
+            .take_while(|stage| time_ms(stage) <= time_ms(record))
+            .filter(|stage| self.keeps_pace(stage) && !self.yields_to_end(stage));
+
+        let mut run_ms = self.log_time_ms();
+        let mut lateness_ms = 0;
+        for stage in stages {
+            if lateness_ms > ON_TIME_MS && !ends_a_change(stage) {
+                run_ms = run_ms.max(time_ms(stage).saturating_add(lateness_ms));
+            }
+            lateness_ms = if only_takes_away(stage) {
+                0
+            } else {
+                run_ms - time_ms(stage)
+            };
+        }
+        (run_ms > self.log_time_ms()).then_some(run_ms)
+    }
+
     /// The ends of a pending start's change whose time has come.
     fn passed_ends(&self, start: &ScheduleRecord) -> Vec<Arc<ScheduleRecord>> {
         if ends_a_change(start) {

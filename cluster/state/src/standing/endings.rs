@@ -1,6 +1,6 @@
-//! Finds the pending schedule that will cut a rollout or an experiment short.
+//! Finds the pending schedule that will cut a rollout or an experiment short, or turn a flag on again.
 
-use featureops_proto::internal::targeting::edits;
+use featureops_proto::internal::targeting::{edits, is_active};
 use featureops_proto::internal::units::{DAY_MS, WEEK_MS};
 use featureops_proto::log::{ExperimentRecord, FlagRecord, ScheduleRecord};
 use featureops_proto::v1::edit_flag_request::Edit;
@@ -39,14 +39,30 @@ fn written<'a>(change: &'a ScheduledChange, field: &str) -> Option<&'a Flag> {
     }
 }
 
+const fn is_switch_off(edit: &Edit) -> bool {
+    matches!(edit, Edit::TurnOff(audience) if audience.conditions.is_empty())
+}
+
 pub(crate) fn turns_off(record: &ScheduleRecord) -> bool {
     match intent_of(record) {
         Some(end) if end.is_end => end.before.as_ref().is_some_and(|before| before.disabled),
-        Some(start) => edits(start)
-            .any(|edit| matches!(edit, Edit::TurnOff(audience) if audience.conditions.is_empty())),
+        Some(start) => edits(start).any(is_switch_off),
         None => written_change(record)
             .and_then(|change| written(change, "disabled"))
             .is_some_and(|flag| flag.disabled),
+    }
+}
+
+/// Whether the schedule turns a flag that is off on again, with the rules that it has kept.
+fn restores(record: &ScheduleRecord) -> bool {
+    match intent_of(record) {
+        Some(end) if end.is_end => {
+            is_active(end) && edits(end).any(is_switch_off) && !turns_off(record)
+        }
+        Some(start) => edits(start).any(|edit| matches!(edit, Edit::Restore(_))),
+        None => written_change(record)
+            .and_then(|change| written(change, "disabled"))
+            .is_some_and(|flag| !flag.disabled),
     }
 }
 
@@ -95,6 +111,15 @@ impl State {
             schedule: record.schedule.clone(),
             time_ms: time_ms(record),
         })
+    }
+
+    /// When a pending schedule is to turn the flag on again.
+    pub(super) fn restore_time_ms(&self, flag: &FlagRecord) -> Option<i64> {
+        let queue = self.schedules.queue_of(&key(&flag.environment, &flag.flag));
+        let record = queue
+            .iter()
+            .find(|record| restores(record) && !self.lacks_rights(record))?;
+        Some(time_ms(record))
     }
 
     /// By when a rollout can be expected to complete.

@@ -24,6 +24,7 @@ pub(super) const fn entry(active: &ActiveHold) -> (&'static str, Progress) {
         Hold::Prerequisite => ("prerequisite", Delayed),
         Hold::Dependent if active.needs_person() => ("dependent_held", Waits),
         Hold::Dependent => ("dependent_held", Delayed),
+        Hold::Off if matches!(active.end, HoldEnd::Time(_)) => ("off", Delayed),
         Hold::Archived | Hold::Off => ("no_users", CannotFinish),
     }
 }
@@ -105,6 +106,22 @@ impl State {
         is_increase
             && (holds.any(|active| active.lasts_to(time_ms))
                 || self.freeze_at(environment, time_ms).is_some())
+    }
+
+    /// Says of a flag that a schedule will turn on again that it is off until then, in place of having no users.
+    pub(super) fn await_restore(&self, record: &FlagRecord, reasons: &mut [Reason]) {
+        let mut all = reasons.iter_mut();
+        if let Some(off) = all.find(|reason| **reason == Reason::NoUsers(Barrier::Off))
+            && let Some(until_ms) = self.restore_time_ms(record)
+        {
+            *off = Reason::Held {
+                flag: record.flag.clone(),
+                by: ActiveHold {
+                    hold: Hold::Off,
+                    end: HoldEnd::Time(until_ms),
+                },
+            };
+        }
     }
 
     /// A reason for each hold that stops this mover on the flag.

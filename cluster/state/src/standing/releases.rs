@@ -258,6 +258,7 @@ impl State {
     /// `is_told`: an earlier standing of the flag says what its guardrails ask of a person.
     fn ramp_reasons(&self, record: &FlagRecord, rule: &Rule, is_told: bool) -> Vec<Reason> {
         let mut reasons = self.mover_reasons(record, Mover::Ramp, Some(rule));
+        self.await_restore(record, &mut reasons);
         if is_told || reasons.iter().any(is_rollback) {
             return reasons;
         }

@@ -26,7 +26,7 @@ use featureops_proto::v1::{Flag, Guard, Principal, Ramp, Rule, principal};
 use featureops_proto::{timestamp, unix_ms};
 use featureops_rules::ramp_exposure;
 
-use super::{Hold, Mover, blocks};
+use super::{ActiveHold, Hold, Mover, blocks};
 use crate::State;
 use crate::apply::{Context, flag_changed, flag_name};
 use crate::effect::Effect;
@@ -498,6 +498,25 @@ impl State {
             record.stage_clock = clock;
         }
         self.mark_dirty(experiment);
+    }
+
+    /// How much the holds in force, or else the next freeze, will add to the time of a rollout's stage.
+    /// A hold without a known end counts until now.
+    #[must_use]
+    pub fn coming_stage_delay_ms(&self, environment: &str, flag: &str) -> i64 {
+        let stop_ms = self
+            .flag_record(environment, flag)
+            .and_then(|record| record.stage_clock)
+            .map_or(0, |clock| clock.stop_ms);
+        if stop_ms == 0 {
+            return 0;
+        }
+
+        let from_ms = stop_ms.max(self.log_time_ms());
+        let mut holds = self.holds_against(environment, flag, Mover::Stage);
+        holds.extend(self.freeze_at(environment, from_ms));
+        let ends_ms = holds.iter().filter_map(ActiveHold::until_ms);
+        ends_ms.fold(from_ms, i64::max) - stop_ms
     }
 
     /// From when the present step of an experiment counts its time: its start, moved by the holds that have ended.

@@ -658,6 +658,11 @@ pub fn measure(
         waiting.reason = format!("{}. {sentence}", waiting.reason);
     }
 
-    waiting.until_ms = waiting.until_ms.map(|time_ms| time_ms.max(stage.due_ms));
+    let delay_ms = core
+        .replica
+        .read(|state| state.coming_stage_delay_ms(environment, flag));
+    waiting.until_ms = waiting
+        .until_ms
+        .map(|time_ms| time_ms.max(stage.due_ms + delay_ms));
     Some(waiting.into_status(guard))
 }

@@ -15,8 +15,9 @@ use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::schedule::Action;
 use featureops_proto::v1::{
-    Condition, Environment, Flag, Rule, Schedule, ScheduleIntent, ScheduledChange,
+    Condition, Environment, Flag, Ramp, Rule, Schedule, ScheduleIntent, ScheduledChange,
 };
+use featureops_rules::ramp_exposure;
 use featureops_state::{State, draws};
 use featureops_text::conflict::{Conflict, Item, Sides, refusal};
 use featureops_text::format::key_of;
@@ -640,6 +641,18 @@ impl Timeline {
         })
     }
 
+    /// Stops or starts the clocks of the flag's rising ramps now, as the state machine does when the flag is turned off or on.
+    fn retime_ramps(&mut self, retimed: fn(&Ramp, i64) -> Ramp) {
+        let present = self.flag.clone();
+        for (rule, known) in self.flag.rules.iter_mut().zip(&present.rules) {
+            if let Some(Serve::Ramp(ramp)) = &mut rule.serve
+                && ramp_exposure(&present, known, self.now_ms).may_rise()
+            {
+                *ramp = retimed(ramp, self.now_ms);
+            }
+        }
+    }
+
     fn apply(&mut self, mut outcome: Outcome) {
         let mut current = self.current();
         current.advance(&outcome.stored);
@@ -675,6 +688,9 @@ impl Iterator for Timeline {
 
     fn next(&mut self) -> Option<Step> {
         let schedule = (!self.pending.is_empty()).then(|| self.pending.remove(0))?;
+        if self.flag.disabled {
+            self.retime_ramps(Ramp::stopped);
+        }
         self.now_ms = self.now_ms.max(schedule.time.as_ref().map_or(0, unix_ms));
         let before = self.flag.clone();
         let outcome = if self.without_rights.contains(&schedule.name) {
@@ -686,6 +702,10 @@ impl Iterator for Timeline {
         let remark = outcome.iter().map(|done| done.remark.as_str()).collect();
         let failure = outcome.map(|outcome| self.apply(outcome)).err();
         self.note_finished(&schedule, failure.is_none());
+        if before.disabled && !self.flag.disabled && self.flag.trip.is_none() {
+            self.retime_ramps(Ramp::started);
+        }
+
         Some(Step {
             schedule,
             before,

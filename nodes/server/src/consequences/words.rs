@@ -142,7 +142,9 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
             let metric = (!metric.is_empty()).then(|| name(metric));
             repeated_loss(id, experiment, metric.as_deref())
         }
-        Kind::ScheduleReleased { time_ms } => released_schedule(flag, id, *time_ms),
+        Kind::ScheduleReleased { time_ms, spaced_ms } => {
+            released_schedule(flag, id, *time_ms, *spaced_ms)
+        }
         Kind::ScheduleAhead {
             schedule,
             flag,
@@ -241,9 +243,16 @@ fn kept_exclusion(variant: &str, decision: &str) -> String {
     }
 }
 
-fn released_schedule(flag: &str, schedule: &str, time_ms: i64) -> String {
+fn released_schedule(flag: &str, schedule: &str, time_ms: i64, spaced_ms: Option<i64>) -> String {
+    let outcome = match spaced_ms {
+        Some(run_ms) => format!(
+            "keeps its distance from the step before it, and runs on {}",
+            moment_text(Some(&timestamp(run_ms)))
+        ),
+        None => "no longer waits, and runs at once".to_owned(),
+    };
     format!(
-        "The scheduled change of {flag} that was due on {} no longer waits, and runs at once (schedule {schedule}).",
+        "The scheduled change of {flag} that was due on {} {outcome} (schedule {schedule}).",
         moment_text(Some(&timestamp(time_ms)))
     )
 }

@@ -4,8 +4,9 @@ use featureops_proto::v1::under_way::{Kind, Progress};
 use featureops_proto::{timestamp, v1};
 use featureops_simulation::story::{HOUR, MINUTE, Person, Story};
 use featureops_text::span::moment_text;
+use prost_types::Timestamp;
 
-use crate::stories::{assert_says, users_with};
+use crate::stories::{assert_says, unwrapped, users_with};
 
 const USERS: usize = 200;
 
@@ -153,5 +154,100 @@ fn a_rollout_and_an_experiment_name_the_end_of_freezes_without_a_gap() {
             let status = operator.json(line).to_string();
             assert_says(&status, &format!("a freeze lasts until {end}"));
         }
+    });
+}
+
+#[test]
+fn a_ramp_is_only_delayed_by_a_timed_switch_off_and_returns_with_its_share() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        start_ramp(story, "on", "off");
+        let served = users_with(&operator, "menu", USERS);
+
+        let output = operator.attempt("flag off menu --until +1h");
+        assert_says(
+            &output.stderr,
+            "The ramp of menu is delayed, because flag menu is off until",
+        );
+        assert_says(&output.stdout, "Turn menu back on Everyone: 30");
+        assert_eq!(
+            standing_of(&operator, Kind::Ramp),
+            (Progress::Delayed, "off".to_owned())
+        );
+
+        story.skip(HOUR);
+        story.wait_until(MINUTE, || users_with(&operator, "menu", USERS) > 0);
+        assert!(users_with(&operator, "menu", USERS).abs_diff(served) <= 5);
+
+        operator.run("flag off menu");
+        assert_eq!(standing_of(&operator, Kind::Ramp).0, Progress::CannotFinish);
+    });
+}
+
+#[test]
+fn a_stage_is_expected_to_end_at_one_time_before_during_and_after_a_freeze() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create menu");
+        operator.run("rollout start menu --by-time --stages 10:4h,100");
+        let start_seconds = story.now_ms() / 1_000;
+        let from = timestamp((start_seconds + 3_600) * 1_000);
+        operator.run(&format!("freeze add --from {from} --for 2h --reason Audit"));
+
+        for _ in 0..3 {
+            let status = &operator.json("rollout status menu")["status"];
+            let end: Timestamp = status["expectedTime"].as_str().unwrap().parse().unwrap();
+            assert!(
+                end.seconds.abs_diff(start_seconds + 6 * 3_600) < 300,
+                "{status}"
+            );
+            story.skip(2 * HOUR);
+        }
+    });
+}
+
+#[test]
+fn only_a_step_that_runs_at_once_is_said_to() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag create menu");
+        operator.run("flag on menu --share 1%");
+        operator.run("flag on menu --share 20% --at +1h");
+        operator.run("flag on menu --at +3h");
+        operator.run("trip menu --reason Errors");
+        story.skip(5 * HOUR);
+
+        let said = unwrapped(&warnings(&operator, "resume menu --reason Fixed"));
+        assert_eq!(said.matches("runs at once").count(), 1, "{said}");
+        let (_, later) = said.split_once("before it, and runs on ").unwrap();
+        let (moment, _) = later.split_once(" (").unwrap();
+        let planned: Timestamp = moment.replace(' ', "T").parse().unwrap();
+        assert!(
+            planned.seconds.abs_diff(story.now_ms() / 1_000 + 2 * 3_600) < 60,
+            "{said}"
+        );
+
+        story.wait(MINUTE);
+        story.skip(HOUR);
+        assert!((USERS / 10..USERS / 2).contains(&users_with(&operator, "menu", USERS)));
+        story.skip(HOUR);
+        story.wait_until(5 * MINUTE, || users_with(&operator, "menu", USERS) == USERS);
+    });
+}
+
+#[test]
+fn a_released_step_that_will_fail_is_not_said_to_run() {
+    Story::play(1, |story| {
+        let operator = story.operator().confirming();
+        operator.run("flag create menu");
+        operator.run("flag on menu --share 20%");
+        operator.run("autonomy set menu --protection recommend");
+        operator.run("flag on menu --share 80% --at +1m");
+        operator.run("alarm menu --source pager --reason Errors");
+        story.wait(2 * MINUTE);
+
+        let said = unwrapped(&warnings(&operator, "flag on menu --share 5%"));
+        assert_says(&said, "will fail");
+        assert!(!said.contains("runs at once"), "{said}");
     });
 }
