@@ -12,7 +12,7 @@ use featureops_proto::{Collection, Name, unix_ms};
 
 use super::picture::{FlagPicture, Guardrails};
 use super::reach::Named;
-use super::{Finding, Kind, redrawn};
+use super::{Finding, Kind, Past, redrawn};
 use crate::State;
 use crate::guards::{rollouts, shares};
 use crate::learning::USAGE;
@@ -45,6 +45,7 @@ pub(super) fn compare(
         of_flag.extend(hidden_from_clients(old, new));
         of_flag.extend(released_holdouts(&old.record, record, named));
         of_flag.extend(removed_targeting(&old.record, record, named));
+        of_flag.extend(forgotten(&old.record, record));
         if let Some((before, after)) = live(&old.record).zip(live(record)) {
             of_flag.extend(redrawn::compare(before, after));
         }
@@ -379,6 +380,27 @@ fn removed_targeting(old: &FlagRecord, new: &FlagRecord, named: Named) -> Option
     (is_removed && named.definition).then_some(Kind::TargetingRemoved {
         flag_version: old.flag_version,
     })
+}
+
+fn forgotten(old: &FlagRecord, new: &FlagRecord) -> Vec<Kind> {
+    let [before, after] = [old, new].map(|record| record.forgotten.unwrap_or_default());
+    let totals = [
+        (Past::Draws, before.draws, after.draws),
+        (
+            Past::BucketOrders,
+            before.bucket_orders,
+            after.bucket_orders,
+        ),
+        (Past::RampClocks, before.ramp_clocks, after.ramp_clocks),
+    ];
+    totals
+        .into_iter()
+        .filter(|(_, earlier, later)| later > earlier)
+        .map(|(what, earlier, later)| Kind::PastForgotten {
+            what,
+            count: later - earlier,
+        })
+        .collect()
 }
 
 fn idle_prerequisites(old: Option<&FlagPicture>, new: &FlagPicture) -> Option<Kind> {

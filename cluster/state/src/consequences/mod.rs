@@ -65,6 +65,14 @@ pub enum NameKind {
     Team,
 }
 
+/// What a flag keeps, up to a limit, for the shares and ramps that may return.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Past {
+    Draws,
+    BucketOrders,
+    RampClocks,
+}
+
 /// A node whose traffic an answer lacks, wholly or in part.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gap {
@@ -169,6 +177,11 @@ pub enum Kind {
     /// The rule with this id replaces a split, and gives its variants to other users.
     SplitRedrawn {
         rule: String,
+    },
+    /// The flag drops this many of its oldest items to stay within a limit.
+    PastForgotten {
+        what: Past,
+        count: u64,
     },
     /// Users who fail a prerequisite get the variant `on` all the same.
     PrerequisitesIdle {
@@ -276,6 +289,7 @@ impl Kind {
             | Self::RepeatsLoss { .. }
             | Self::TargetingRemoved { .. }
             | Self::SplitRedrawn { .. }
+            | Self::PastForgotten { .. }
             | Self::UnknownName { .. }
             | Self::WrongType { .. }
             | Self::TrafficMissing { .. }

@@ -7,7 +7,7 @@
 //! and hash into the split. The state machine keeps the draws with [`record`], and gives a sticky split its buckets with [`order`]:
 //! with two variants for any share, and with more for weights that the audience has had before.
 
-use featureops_proto::log::{Draw, Draws};
+use featureops_proto::log::{Draw, Draws, Forgotten};
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, Run, Split};
 use featureops_rules::conditions::contradiction;
@@ -121,7 +121,6 @@ fn remember_order<'a>(
         remembered.runs = base.runs;
     }
     orders.insert(0, remembered);
-    orders.truncate(MAX_ORDERS);
     true
 }
 
@@ -462,6 +461,16 @@ fn is_superseded(draw: &Draw, present: &Flag) -> bool {
     })
 }
 
+/// Keeps each audience's newest orders within the limit. Returns how many it drops.
+fn keep_newest_orders(draws: &mut [Draw]) -> u64 {
+    let mut dropped = 0;
+    for draw in draws {
+        dropped += draw.orders.len().saturating_sub(MAX_ORDERS) as u64;
+        draw.orders.truncate(MAX_ORDERS);
+    }
+    dropped
+}
+
 /// Keeps the newest draws within the limits. Those of the audiences that `rules` still name go last.
 fn keep_newest(draws: &mut Vec<Draw>, rules: &[Rule]) {
     let size: usize = draws.iter().map(Draw::encoded_len).sum();
@@ -490,11 +499,13 @@ fn keep_newest(draws: &mut Vec<Draw>, rules: &[Rule]) {
 }
 
 /// Stores what a flag would otherwise lose when its definition changes from `present` to `new`.
-pub fn record(stored: &mut Draws, present: &Flag, new: &Flag, now_ms: i64) {
+/// Returns what no longer fits.
+pub fn record(stored: &mut Draws, present: &Flag, new: &Flag, now_ms: i64) -> Forgotten {
+    let mut forgotten = Forgotten::default();
     stored.draws.retain(|draw| !is_superseded(draw, present));
     let keeps_default = present.default_variant == new.default_variant;
     if keeps_default && present.rules == new.rules {
-        return;
+        return forgotten;
     }
     if !keeps_default {
         present
@@ -511,7 +522,11 @@ pub fn record(stored: &mut Draws, present: &Flag, new: &Flag, now_ms: i64) {
                 remember(&mut stored.draws, &served, place);
             }
         }
+
+        forgotten.bucket_orders = keep_newest_orders(&mut stored.draws);
+        let known_count = stored.draws.len();
         keep_newest(&mut stored.draws, &new.rules);
+        forgotten.draws = (known_count - stored.draws.len()) as u64;
     }
 
     for draw in &mut stored.draws {
@@ -523,6 +538,7 @@ pub fn record(stored: &mut Draws, present: &Flag, new: &Flag, now_ms: i64) {
             draw.earlier_variant.clone_from(had);
         }
     }
+    forgotten
 }
 
 impl State {
@@ -581,6 +597,7 @@ impl State {
         }
 
         let mut changed = None;
+        let mut forgotten = Forgotten::default();
         self.read_draws(flag, |present, stored| {
             // The draws can be larger than the flag, and `record` leaves them as they are after such a write.
             if present.default_variant == new.default_variant
@@ -591,7 +608,7 @@ impl State {
             }
 
             let mut draws = stored.clone();
-            record(&mut draws, present, new, self.log_time_ms());
+            forgotten = record(&mut draws, present, new, self.log_time_ms());
             changed = (draws != *stored).then_some(draws);
         });
 
@@ -600,6 +617,13 @@ impl State {
             && let Some(stored) = self.flag_mut(flag)
         {
             stored.draws = (draws != Draws::default()).then_some(draws);
+        }
+        if forgotten != Forgotten::default()
+            && let Some(stored) = self.flag_mut(flag)
+        {
+            let total = stored.forgotten.get_or_insert_default();
+            total.draws += forgotten.draws;
+            total.bucket_orders += forgotten.bucket_orders;
         }
     }
 }

@@ -237,7 +237,6 @@ impl State {
             .filter_map(ramp_of)
             .chain(&record.absent_ramps)
             .filter(is_absent)
-            .take(MAX_ABSENT_RAMPS)
             .cloned()
             .collect();
         self.store_absent_ramps(flag, absent);
@@ -274,7 +273,6 @@ impl State {
             .filter(is_new)
             .map(|ramp| ramp.stopped(due_ms).started(now_ms))
             .chain(record.absent_ramps.iter().cloned())
-            .take(MAX_ABSENT_RAMPS)
             .collect();
         self.store_absent_ramps(&flag, absent);
     }
@@ -306,7 +304,16 @@ impl State {
         self.store_absent_ramps(flag, absent);
     }
 
-    fn store_absent_ramps(&mut self, flag: &Key, absent: Vec<Ramp>) {
+    /// Keeps the first of `absent`, and counts those that do not fit.
+    fn store_absent_ramps(&mut self, flag: &Key, mut absent: Vec<Ramp>) {
+        if absent.len() > MAX_ABSENT_RAMPS
+            && let Some(record) = self.flag_mut(flag)
+        {
+            let total = record.forgotten.get_or_insert_default();
+            total.ramp_clocks += (absent.len() - MAX_ABSENT_RAMPS) as u64;
+            absent.truncate(MAX_ABSENT_RAMPS);
+        }
+
         let stored = self.flags.get(flag);
         if stored.is_some_and(|record| record.absent_ramps != absent)
             && let Some(record) = self.flag_mut(flag)

@@ -14,7 +14,7 @@ use featureops_proto::v1::consequence::Code;
 use featureops_proto::v1::{Consequence, Consequences};
 use featureops_serving::host::Host;
 use featureops_state::State;
-use featureops_state::consequences::{Dependent, Finding, Findings, Kind, Mover, NameKind};
+use featureops_state::consequences::{Dependent, Finding, Findings, Kind, Mover, NameKind, Past};
 use featureops_state::standing::{Progress, Subject};
 use featureops_text::internal::consequences::METADATA;
 use prost::Message as _;
@@ -130,6 +130,7 @@ fn consequence(state: &State, finding: &Finding) -> Consequence {
             message.names = vec![decision.to_string()];
         }
         Kind::LeftBehind { cause, .. } => (*cause).clone_into(&mut message.cause),
+        Kind::PastForgotten { what, .. } => past_kind(*what).clone_into(&mut message.cause),
         Kind::HiddenFromClients => "clients".clone_into(&mut message.cause),
         Kind::ScheduleFails { .. } => "conflict".clone_into(&mut message.cause),
         Kind::ScheduleAhead { schedule, flag, .. } => {
@@ -194,6 +195,14 @@ const fn name_kind(kind: NameKind) -> &'static str {
     }
 }
 
+const fn past_kind(what: Past) -> &'static str {
+    match what {
+        Past::Draws => "draws",
+        Past::BucketOrders => "bucket_orders",
+        Past::RampClocks => "ramp_clocks",
+    }
+}
+
 const fn code(kind: &Kind) -> Code {
     match kind {
         Kind::RolloutEnded { .. } => Code::RolloutEnded,
@@ -218,6 +227,7 @@ const fn code(kind: &Kind) -> Code {
         Kind::TargetingRemoved { .. } => Code::TargetingRemoved,
         Kind::KeptRulesRemoved { .. } => Code::KeptRulesRemoved,
         Kind::SplitRedrawn { .. } => Code::SplitRedrawn,
+        Kind::PastForgotten { .. } => Code::PastForgotten,
         Kind::PrerequisitesIdle { .. } => Code::PrerequisitesIdle,
         Kind::UnknownName { .. } => Code::UnknownName,
         Kind::WrongType { .. } => Code::WrongType,

@@ -6,7 +6,7 @@ use featureops_proto::internal::PRODUCTION;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
 use featureops_state::State;
-use featureops_state::consequences::{Dependent, Finding, Kind, Mover, NameKind, USAGE_DAYS};
+use featureops_state::consequences::{Dependent, Finding, Kind, Mover, NameKind, Past, USAGE_DAYS};
 use featureops_state::standing::{Barrier, Progress, Reason, Standing, Subject};
 use featureops_state::traffic::Hold;
 use featureops_text::format::{key_of, plural};
@@ -130,6 +130,7 @@ pub fn sentence(state: &State, finding: &Finding) -> String {
         Kind::SplitRedrawn { rule } => format!(
             "The rule {rule} of {flag} splits users in another way now, so other users get its variants."
         ),
+        Kind::PastForgotten { what, count } => forgotten(flag, *what, *count),
         Kind::PrerequisitesIdle { on, off } => format!(
             "Users who fail a prerequisite of {flag} get its default, which is {on}. To keep them out, make {off} the default and serve {on} by a rule."
         ),
@@ -199,6 +200,24 @@ fn lost_safe_variant(flag: &str, variant: Option<&str>) -> String {
             "{flag} is being released, and this removes the safe variant that a guardrail's rollback or the kill switch would serve."
         ),
     }
+}
+
+fn forgotten(flag: &str, what: Past, count: u64) -> String {
+    let lost = match what {
+        Past::Draws => format!(
+            "how it divided {}. If such an audience gets a share again, other users can get it",
+            plural(count, "earlier audience")
+        ),
+        Past::BucketOrders => format!(
+            "which users it served under {}. If those percentages return, other users can get the variants",
+            plural(count, "earlier split")
+        ),
+        Past::RampClocks => format!(
+            "how long holds have delayed {}. If such a ramp returns, it follows its dates, and its share can jump",
+            plural(count, "removed ramp")
+        ),
+    };
+    format!("To stay within its limits, {flag} forgets {lost}.")
 }
 
 fn repeated_loss(id: &str, experiment: &str, metric: Option<&str>) -> String {

@@ -60,6 +60,7 @@ fn every_record_reads_and_writes_its_golden_bytes() {
     golden.keeps("holdout", &holdout());
     golden.keeps("flag_sticky", &flag_sticky());
     golden.keeps("flag_draws", &flag_draws());
+    golden.keeps("flag_clocks", &flag_clocks());
     golden.keeps("schedule", &schedule());
     golden.keeps("token", &token());
     golden.keeps("flag_history", &flag_history());

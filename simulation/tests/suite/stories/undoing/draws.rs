@@ -1,5 +1,6 @@
 //! Every way of writing a split goes on from its audience's draw: a promotion, the console's editor, and a rule's text.
 
+use featureops_proto::timestamp;
 use featureops_simulation::story::{HOUR, Person, Story};
 use serde_json::json;
 
@@ -312,5 +313,60 @@ fn a_share_of_three_variants_returns_through_the_shares_that_it_passed() {
         for (percent, before) in passed.iter().rev().skip(1) {
             assert_eq!(at(*percent), *before, "{percent}%");
         }
+    });
+}
+
+/// The warnings of a write that gives `f` these rules.
+fn warnings_of_rules(person: &Person<'_>, rules: impl IntoIterator<Item = String>) -> String {
+    let options = Vec::from_iter(rules.into_iter().map(|rule| format!("--rule '{rule}'")));
+    let output = person.attempt(&format!("flag set f --update {}", options.join(" ")));
+    assert_eq!(output.exit_code, 0, "{}", output.stderr);
+    output.stderr
+}
+
+#[test]
+fn a_write_says_when_its_flag_forgets_a_draw_a_bucket_order_or_a_clock() {
+    Story::play(1, |story| {
+        let operator = story.operator();
+        operator.run("flag set f --type string --variant on=a --variant other=b --variant off=c --default off --safe off");
+        let write = |rules: Vec<String>| warnings_of_rules(&operator, rules);
+        let split = |step: u32| {
+            let shares = format!("on={step}%,other={}%,off={}%", step + 1, 99 - 2 * step);
+            format!("all: always -> sticky {shares}")
+        };
+        for step in 1..=33 {
+            assert!(!write(vec![split(step)]).contains("forgets"), "{step}");
+        }
+        assert_says(
+            &write(vec![split(34)]),
+            "f forgets which users it served under 1 earlier split.",
+        );
+
+        // With the audience of everyone, these are 257.
+        let share = |zone: u32| format!(r#"z{zone}: zone = "z{zone}" -> sticky on=10%,off=90%"#);
+        for first in [0, 64, 128, 192] {
+            let said = write((first..first + 64).map(share).collect());
+            assert!(!said.contains("earlier audience"), "{said}");
+        }
+        let staff = || vec![r#"plan = "staff" -> on"#.to_owned()];
+        assert_says(
+            &write(staff()),
+            "f forgets how it divided 1 earlier audience.",
+        );
+
+        let now_ms = story.now_ms() / 1_000 * 1_000;
+        let ramp = |hours: i64| {
+            let [start, end] = [hours, hours + 1].map(|hour| timestamp(now_ms + hour * 3_600_000));
+            format!(
+                r#"zone = "r{hours}" -> ramp on from 0% at "{start}" to 100% at "{end}" else off"#
+            )
+        };
+        let confirming = operator.confirming();
+        warnings_of_rules(&confirming, (1..=64).map(ramp));
+        assert!(!warnings_of_rules(&confirming, [ramp(65)]).contains("removed ramp"));
+        assert_says(
+            &warnings_of_rules(&confirming, staff()),
+            "f forgets how long holds have delayed 1 removed ramp.",
+        );
     });
 }

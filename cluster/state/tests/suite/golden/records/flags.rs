@@ -1,6 +1,6 @@
 //! Snapshot records of flags and their environments, segments and schedules.
 
-use featureops_proto::log::{Draw, Draws};
+use featureops_proto::log::{Draw, Draws, Forgotten, StageClock};
 
 use super::*;
 
@@ -211,6 +211,45 @@ pub fn flag_draws() -> FlagRecord {
             earlier_default: text("blue"),
         }),
         audience_rules: BTreeMap::from([(text("others"), 3)]),
+        ..FlagRecord::default()
+    }
+}
+
+/// The clocks of a stage and of a ramp that has left the rules, an audience's earlier variant, and what was forgotten.
+pub fn flag_clocks() -> FlagRecord {
+    let ramp = v1::Ramp {
+        variant: text("red"),
+        otherwise: text("blue"),
+        start_time: Some(at(1_780_272_000)),
+        end_time: Some(at(1_780_279_200)),
+        start_basis_points: 100,
+        end_basis_points: Some(9_000),
+        clock: Some(v1::RampClock {
+            stop_time: Some(at(1_780_275_600)),
+            delay_seconds: 60,
+        }),
+    };
+    let draw = Draw {
+        earlier_variant: text("red"),
+        ..Draw::default()
+    };
+
+    FlagRecord {
+        stage_clock: Some(StageClock {
+            stage_ms: 1_780_272_000_000,
+            stop_ms: 1_780_275_600_000,
+            delay_ms: 60_000,
+        }),
+        absent_ramps: vec![ramp],
+        draws: Some(Draws {
+            draws: vec![draw],
+            ..Draws::default()
+        }),
+        forgotten: Some(Forgotten {
+            draws: 1,
+            bucket_orders: 2,
+            ramp_clocks: 3,
+        }),
         ..FlagRecord::default()
     }
 }
