@@ -154,7 +154,7 @@ fn members_of_two_teams_apply_one_folder() {
             member.run(&format!("flag create {team}-bar --description {team}-one"));
             member
         });
-        let folder = story.file("flags/README.md", "").replace("/README.md", "");
+        let folder = story.file("README.md", "").replace("README.md", "flags");
         let path = format!("{folder}/flags.yaml");
         let export = format!("export --into {folder}");
         let apply = format!("apply {folder}");
