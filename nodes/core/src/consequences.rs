@@ -92,6 +92,8 @@ pub fn visible(mut findings: Findings, grant: Option<&Arc<Grant>>) -> Findings {
 pub struct ViableSchedules {
     flags: Vec<(String, String)>,
     names: BTreeSet<String>,
+    /// The log position at which they were read.
+    position: u64,
 }
 
 impl ViableSchedules {
@@ -106,7 +108,29 @@ impl ViableSchedules {
             .filter(|step| step.failure.is_none())
             .map(|step| step.schedule.name)
             .collect();
-        Self { flags, names }
+        Self {
+            flags,
+            names,
+            position: state.position(),
+        }
+    }
+
+    /// Leaves out the flags that only other writes than the one at `position` have changed meanwhile. Those writes report
+    /// the schedules that they make fail.
+    pub(crate) fn without_others_flags(&self, after: &State, position: u64) -> Self {
+        let mut flags = self.flags.clone();
+        flags.retain(|(environment, flag)| {
+            let history = after.flag_history(environment, flag);
+            let versions = history.iter().flat_map(|kept| kept.newest_first());
+            let positions = versions.map(|version| version.position);
+            let since = Vec::from_iter(positions.take_while(|at| *at > self.position));
+            since.is_empty() || since.contains(&position)
+        });
+        Self {
+            flags,
+            names: self.names.clone(),
+            position: self.position,
+        }
     }
 
     /// Adds those that fail in the state after the write, unless a finding says so already. None that fails is said to run.

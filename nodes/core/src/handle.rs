@@ -619,6 +619,7 @@ impl FactLog for ReplicaFacts {
 
 fn findings_at(state: &State, position: u64, schedules: &ViableSchedules) -> Findings {
     let mut findings = state.findings_at(position);
+    let schedules = schedules.without_others_flags(state, position);
     schedules.add_failures(state, &mut findings);
     findings
 }

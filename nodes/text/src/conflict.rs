@@ -134,6 +134,8 @@ pub enum Conflict {
     /// The edit gives the rule with this id other conditions, and the other side changed what it serves. Together they would
     /// give one side's users the other side's variant.
     RuleServesOther(String),
+    /// The edit's rule with this id takes users from everyone else, whose share the other side lowered, and gives them more.
+    RuleOvertakes(String),
     RulesReordered,
 }
 
@@ -141,7 +143,7 @@ impl Conflict {
     /// Whether the edit's side can be taken without replacing anything else of the other side.
     #[must_use]
     pub const fn is_about_one_item(&self) -> bool {
-        matches!(self, Self::Changed { .. })
+        matches!(self, Self::Changed { .. } | Self::RuleOvertakes(_))
     }
 }
 
@@ -176,6 +178,10 @@ impl Display for Conflict {
             Self::RuleServesOther(id) => write!(
                 out,
                 "it changes whom the rule {id} is for, and what that rule serves has been changed since"
+            ),
+            Self::RuleOvertakes(id) => write!(
+                out,
+                "its rule {id} gives some users more than the share for everyone, which has been lowered since"
             ),
             Self::RulesReordered => write!(out, "it reorders rules that have been changed since"),
         }

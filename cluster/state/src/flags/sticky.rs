@@ -1,6 +1,6 @@
 //! Sticky splits, which keep their bucket map when their rule is rewritten.
 //!
-//! A plain split is recomputed on every write. When its first variant grows, all later boundaries move, and
+//! A plain split has no map, so the planner makes it sticky where it needs one. When its first variant grows, all later boundaries move, and
 //! units switch between variants whose weights did not change. A sticky split moves only the last buckets of
 //! shrinking variants to growing ones. The map is stored in the definition, so history and reverts include
 //! it. `draws` then replaces that map wherever the audience's draw has one for the new weights.

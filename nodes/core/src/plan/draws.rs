@@ -106,6 +106,11 @@ pub(super) const fn names_nothing(split: &Split) -> bool {
     split.attribute.is_empty() && split.hashing.is_none()
 }
 
+/// Whether it is a plain split that names another product's hash. It then has that product's ranges, in the listed order.
+fn has_fixed_ranges(split: &Split) -> bool {
+    !split.sticky && imported_hash(split).is_some()
+}
+
 fn leaves_draw_open(rule: &Rule) -> bool {
     split_of(rule).is_some_and(names_nothing)
 }
@@ -178,7 +183,7 @@ fn id_of_audience(rule: &Rule, wanted: &[Rule], present: &Flag) -> Option<String
         return None;
     }
     let has_moved = namesake(rule, present).is_some_and(|other| !is_of_audience(other));
-    let inherits = split.sticky || split.hashing.is_none() && present.rules.iter().any(is_hashed);
+    let inherits = !has_fixed_ranges(split);
     (is_hashed(old) && holder.is_none() || has_moved && inherits).then(|| old.id.clone())
 }
 
@@ -249,8 +254,8 @@ fn inherit(split: &mut Split, draw: &Draw, present: &Flag, was_by_attribute: boo
     let Some(last) = last_split(draw) else {
         return;
     };
-    let takes_hash = names_nothing(split) && last.hashing.is_some();
-    if takes_hash {
+    let keeps_users = !has_fixed_ranges(split);
+    if names_nothing(split) && last.hashing.is_some() {
         split.hashing.clone_from(&last.hashing);
     } else if names_nothing(split) && !last.attribute.is_empty() {
         if was_by_attribute {
@@ -269,7 +274,7 @@ fn inherit(split: &mut Split, draw: &Draw, present: &Flag, was_by_attribute: boo
     let has_buckets = !split.runs.is_empty() && !is_present;
     let is_placed_alike = hashed_attributes(split) == hashed_attributes(last)
         && imported_hash(split) == imported_hash(last);
-    if (split.sticky || takes_hash) && is_placed_alike && !has_buckets {
+    if keeps_users && is_placed_alike && !has_buckets {
         take_order(split, draw, last);
     }
 }

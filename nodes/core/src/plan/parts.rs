@@ -140,11 +140,33 @@ fn as_drawn(rule: &Rule, live: &Flag) -> Option<Split> {
     })
 }
 
+/// Makes the splits of `base` sticky that are sticky in `live`, also in `edited` if that leaves them as they are.
+/// The node stores a plain split as sticky to keep its users, which is no edit of a colleague's.
+fn follow_sticky_splits(base: &mut Flag, edited: &mut Flag, live: &Flag) {
+    for said in &mut base.rules {
+        let is_sticky = |rule: &Rule| {
+            split_of(rule).is_some_and(|split| split.sticky) && is_same_audience(rule, said)
+        };
+        if !live.rules.iter().any(is_sticky) {
+            continue;
+        }
+
+        let mut rules = edited.rules.iter_mut();
+        let unedited = rules.find(|rule| rule.serve == said.serve && is_same_audience(rule, said));
+        for rule in unedited.into_iter().chain([said]) {
+            if let Some(Serve::Split(split)) = &mut rule.serve {
+                split.sticky = true;
+            }
+        }
+    }
+}
+
 /// The base and the edit, in which the splits that a file has left open have their live attribute or hash.
 /// A merge would otherwise take what such a split has inherited for a colleague's edit of it.
 fn with_live_draws(sides: Sides<&Flag>) -> (Flag, Flag) {
     let mut base = sides.base.clone();
     let mut edited = sides.edited.clone();
+    follow_sticky_splits(&mut base, &mut edited, sides.current);
     for said in &mut base.rules {
         let Some(drawn) = as_drawn(said, sides.current) else {
             continue;

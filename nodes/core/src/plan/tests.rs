@@ -190,6 +190,149 @@ fn repeating_a_write_changes_nothing() {
     }
 }
 
+/// The variant of each bucket of the flag's first rule.
+fn buckets(flag: &Flag) -> Vec<&str> {
+    let split = draws::split_of(&flag.rules[0]).unwrap();
+    let mut runs = Vec::from_iter(split.runs.iter().map(|run| (run.arm as usize, run.length)));
+    if runs.is_empty() {
+        let weights = split.variants.iter().map(|part| part.weight_basis_points);
+        runs.extend(weights.enumerate());
+    }
+    let named = |(arm, length): (usize, u32)| {
+        std::iter::repeat_n(split.variants[arm].variant.as_str(), length as usize)
+    };
+    runs.into_iter().flat_map(named).collect()
+}
+
+#[test]
+fn a_variant_of_a_plain_split_keeps_its_users_unless_its_share_falls() {
+    const VARIANTS: [&str; 3] = ["small", "medium", "large"];
+    const SHARES: [[u32; 3]; 5] = [
+        [80, 10, 10],
+        [60, 20, 20],
+        [50, 0, 50],
+        [30, 0, 70],
+        [20, 45, 35],
+    ];
+    const ORDERS: [[usize; 3]; 6] = [
+        [0, 1, 2],
+        [0, 2, 1],
+        [1, 0, 2],
+        [1, 2, 0],
+        [2, 0, 1],
+        [2, 1, 0],
+    ];
+    let plain = |shares: [u32; 3], order: [usize; 3]| {
+        let parts = order.map(|at| format!("{}={}%", VARIANTS[at], shares[at]));
+        sizes(&format!("always -> split {}", parts.join(",")))
+    };
+
+    for first in SHARES {
+        for order in ORDERS {
+            let mut cluster = Cluster::new();
+            cluster.write(&plain(first, ORDERS[0]));
+            let mut had = first;
+            for shares in SHARES {
+                let before = cluster.flag();
+                let written = plain(shares, order);
+                cluster.write(&written);
+                let after = definition::without_log(cluster.flag());
+
+                let falls = |variant: &str| {
+                    (0..3).any(|at| VARIANTS[at] == variant && shares[at] < had[at])
+                };
+                let mut moves = buckets(&before).into_iter().zip(buckets(&after));
+                assert!(
+                    moves.all(|(old, new)| old == new || falls(old)),
+                    "{had:?} to {shares:?} in the order {order:?}"
+                );
+                had = shares;
+
+                // Neither the file that was written nor an export of the result changes anything.
+                for flag in [&written, &after] {
+                    let wanted = Wanted {
+                        source: Source::File { said: None },
+                        ..whole(flag)
+                    };
+                    let again = plan(Base::Current, wanted, &cluster.current()).unwrap();
+                    assert_eq!(again.stored, after);
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_plain_split_that_names_another_products_hash_has_that_products_ranges() {
+    let hashed = |shares: &str| {
+        sizes(&format!(
+            r#"always -> split {shares} hashed unleash "size""#
+        ))
+    };
+    let mut cluster = Cluster::new();
+    cluster.write(&hashed("large=10%,medium=10%,small=80%"));
+    let raised = hashed("large=20%,medium=20%,small=60%");
+    cluster.write(&raised);
+    assert_eq!(cluster.flag().rules, raised.rules);
+}
+
+#[test]
+fn a_files_plain_split_that_was_stored_as_sticky_is_no_edit_of_a_colleagues() {
+    use parts::{Applied, TARGETING, compare, digests};
+
+    let said = sizes("all: always -> split small=50%,large=50%");
+    let file = sizes("all: always -> split small=40%,large=60%");
+    let live = sizes("b: plan = 2 -> medium; all: always -> sticky small=50%,large=50%");
+    let applied = Applied {
+        said: &digests(&said),
+        here: &digests(&said),
+        flag: Some(&said),
+    };
+    let file_side = (&file, &digests(&file));
+    let part = compare(TARGETING, &applied, file_side, (&live, &digests(&live)));
+
+    let both = sizes("b: plan = 2 -> medium; all: always -> split small=40%,large=60%");
+    let merged = part.merged.unwrap();
+    assert_eq!((merged.value, merged.conflicts), (both, vec![]));
+}
+
+#[test]
+fn a_new_rule_conflicts_with_a_decrease_for_everyone_that_it_would_undo() {
+    let rest = |large: u32| {
+        let small = 100 - large;
+        sizes(&format!(
+            "rest: always -> sticky large={large}%,small={small}%"
+        ))
+    };
+    let released = Flag {
+        default_variant: Some("large".to_owned()),
+        ..sizes("")
+    };
+
+    for (read, now, serve, overtakes) in [
+        (rest(30), rest(0), "sticky large=50%,small=50%", true),
+        (rest(30), rest(5), "large", true),
+        (rest(30), rest(5), "sticky large=5%,small=95%", false),
+        (rest(30), rest(5), "small", false),
+        (rest(30), rest(40), "large", false),
+        (
+            released.clone(),
+            rest(5),
+            "sticky large=50%,small=50%",
+            true,
+        ),
+        (released, sizes(""), "sticky large=50%,small=50%", true),
+    ] {
+        let mut edited = read.clone();
+        let added = parse_rule(&format!("plan = 1 -> {serve}"), "new").unwrap();
+        edited.rules.insert(0, added);
+
+        let planned = plan(Base::Read(&read), whole(&edited), &holding(now)).unwrap();
+        let expected = overtakes.then(|| Conflict::RuleOvertakes("new".to_owned()));
+        assert_eq!(planned.conflicts, Vec::from_iter(expected), "{serve}");
+    }
+}
+
 #[test]
 fn an_attribute_that_its_reader_has_removed_stays_away_when_the_write_is_planned_again() {
     let mut cluster = Cluster::new();

@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::drawing;
 use super::share::{ALL, Target, is_partial, names_users, parts, same_conditions, serves};
+use super::shipped::{outsiders_variant, with_winners_as_rules};
 use crate::refusal;
 
 pub fn refuse<T>(message: String) -> Result<T, Status> {
@@ -371,6 +372,13 @@ fn other_variant(
         ));
     }
     if !was_off {
+        // A share must not hand an experiment's winner to the rest of its audience.
+        let meets_audience = |rule: &&Rule| {
+            let both = [rule.conditions.as_slice(), share.conditions.as_slice()].concat();
+            lint::contradiction(&both).is_none()
+        };
+        let rules = flag.rules.iter().filter(meets_audience);
+        candidates.extend(rules.filter_map(|rule| outsiders_variant(flag, rule)));
         candidates.extend(flag.default_variant.as_deref());
         let is_released =
             flag.default_variant() == variant && off_variant(flag).is_none_or(|off| off != variant);
@@ -511,6 +519,10 @@ fn turn_on(
         &flag,
         share.conditions.is_empty() && basis_points == ALL && share.split.is_empty(),
     )?;
+
+    if share.conditions.is_empty() || is_one_rule {
+        flag = with_winners_as_rules(flag);
+    }
 
     if basis_points < ALL && !(was_off || share.only || names_users(&share.conditions)) {
         check_no_bucket_rule(&flag, &variant, &share.conditions)?;

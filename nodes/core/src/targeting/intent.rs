@@ -65,7 +65,14 @@ pub fn end(start: &ScheduleIntent, flag: &Flag) -> ScheduleIntent {
 }
 
 pub(super) fn return_to(end: &mut ScheduleIntent, flag: &Flag) {
-    end.before = Some(with_targeting(Flag::default(), flag));
+    // An edit for everyone rewrites what a ship has left, and the flag then no longer tells which rule that was.
+    let is_for_everyone =
+        |edit: &Edit| matches!(edit, Edit::TurnOn(share) if share.conditions.is_empty());
+    let mut earlier = flag.clone();
+    if edits(end).any(is_for_everyone) {
+        earlier = super::shipped::with_winners_as_rules(earlier);
+    }
+    end.before = Some(with_targeting(Flag::default(), &earlier));
     end.gives_back = applied(end, flag)
         .iter()
         .flatten()

@@ -9,4 +9,5 @@ pub mod exclusion;
 pub mod intent;
 mod partial_end;
 pub mod share;
+pub mod shipped;
 pub mod timeline;

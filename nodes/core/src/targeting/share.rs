@@ -11,6 +11,8 @@ use featureops_proto::v1::{Condition, Flag, Rule, Split, WeightedVariant};
 use featureops_state::guards;
 use featureops_text::format::value_text;
 
+use super::shipped::outsiders_variant;
+
 pub const ALL: u32 = 10_000;
 
 /// The basis points of a rule's users who get the variant.
@@ -245,12 +247,13 @@ impl Target {
         let donor = wider.and_then(|at| flag.rules.get(at));
         rule.serve = Some(self.serve(donor.unwrap_or(&rule).serve.as_ref()));
         let off = featureops_proto::internal::flag::off_variant(flag).cloned();
-        let rules = &mut flag.rules;
+        let rules = &flag.rules;
         let catch_all = rules
             .iter()
             .position(|rule| rule.conditions.is_empty())
             .unwrap_or(rules.len());
 
+        let is_left_by_ship = |other: &Rule| outsiders_variant(flag, other).is_some();
         let keeps_users_out = |other: &Rule| {
             let serves_off = off
                 .as_ref()
@@ -259,8 +262,14 @@ impl Target {
         };
         let behind_exclusions = rules
             .iter()
-            .rposition(keeps_users_out)
+            .rposition(|other| keeps_users_out(other) && !is_left_by_ship(other))
             .map_or(0, |at| at + 1);
+
+        // What a ship has left stands in for the default, so it ends the rules as one for everyone does.
+        let mut later = rules.iter().enumerate().skip(behind_exclusions);
+        let last_place = later
+            .find(|(_, other)| is_left_by_ship(other))
+            .map_or(catch_all, |(at, _)| at.min(catch_all));
         let at = if self.turns_off || names_users(conditions) {
             0
         } else if lifts && is_partial(&rule) {
@@ -279,7 +288,8 @@ impl Target {
                 .unwrap_or(catch_all)
         };
 
-        rules.insert(at.min(wider.unwrap_or(catch_all)).min(catch_all), rule);
+        let place = at.min(wider.unwrap_or(catch_all)).min(last_place);
+        flag.rules.insert(place, rule);
     }
 
     /// Keeps an existing split's order, so that users who have the variant keep it as its share grows.

@@ -474,6 +474,11 @@ impl Timeline {
                 }
             )
         };
+        if is_end {
+            // The rule that it brings back is older than the decrease.
+            let overtakes = |conflict: &Conflict| matches!(conflict, Conflict::RuleOvertakes(_));
+            merged.conflicts.retain(|conflict| !overtakes(conflict));
+        }
         if is_end && merged.conflicts.iter().any(is_rule) {
             merged.conflicts.retain(|conflict| !is_rule(conflict));
             if let Some(written) = &change.base {

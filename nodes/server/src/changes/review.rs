@@ -499,7 +499,7 @@ fn side_effects(old: &Flag, new: &Flag, change: &ChangeRequest) -> Vec<String> {
     warnings
 }
 
-/// A ship to an audience leaves a rule for the other users. It holds like an exclusion, although nobody wrote it.
+/// A ship to an audience leaves a rule for the other users. A share cannot pass it if it must stay behind a later exclusion.
 fn unreached_outsiders(flag: &Flag, change: &ChangeRequest) -> Option<(String, String)> {
     let rule = change.operations.iter().find_map(|step| {
         let Some(Operation::EditFlag(request)) = &step.request else {
@@ -526,12 +526,12 @@ fn unreached_outsiders(flag: &Flag, change: &ChangeRequest) -> Option<(String, S
     })?;
 
     let warning = format!(
-        "{}: this does not reach the users of the rule {}, which an experiment's ship has left: {}. To reach them, remove that rule.",
+        "{}: this does not reach the users of the rule {}, which an experiment's ship has left: {}. To reach them, move that rule to the end.",
         key_of(&flag.name),
         rule.id,
         words::rule(rule)
     );
-    let hint = "Remove the rule with 'featureops flag set'.".to_owned();
+    let hint = "Move the rule with 'featureops flag set'.".to_owned();
     Some((warning, hint))
 }
 

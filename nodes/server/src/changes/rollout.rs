@@ -5,6 +5,7 @@ use featureops_core::plan::{self, Base, Current, Wanted};
 use featureops_core::refusal::Hinted as _;
 use featureops_core::targeting::edit::{self, refuse};
 use featureops_core::targeting::share::{ALL, same_conditions, serves};
+use featureops_core::targeting::shipped::with_winners_as_rules;
 use featureops_core::{Core, refusal};
 use featureops_evaluation::lint::covers;
 use featureops_guard::report::plain_readings::is_business_metric_per_event;
@@ -315,7 +316,8 @@ fn complete(
         .cloned()
         .unwrap_or_default();
 
-    let mut others = served(&before, &given.conditions, state.log_time_ms());
+    let by_audience = with_winners_as_rules(before.clone());
+    let mut others = served(&by_audience, &given.conditions, state.log_time_ms());
     let present = shares::share(&others, &variant);
     others.retain(|weighted_variant| weighted_variant.variant != variant);
     if others.len() > 1 {
@@ -333,7 +335,7 @@ fn complete(
         .first()
         .map(|first| first.basis_points.clamp(1, ALL - 1))
     else {
-        return refuse(why_no_stage(key, &variant, present, &before, given));
+        return refuse(why_no_stage(key, &variant, present, &by_audience, given));
     };
 
     let mut flag = at(first)?;

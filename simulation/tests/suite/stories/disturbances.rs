@@ -226,7 +226,9 @@ fn a_prerequisite_whose_split_shifts_moves_enrolled_users() {
         test_cart_behind_wallet(operator);
         assert_omits(operator, &serve("split off=40%,on=60%"), MOVED);
         assert_omits(operator, &serve("sticky on=60%,off=40%"), MOVED);
-        assert_warns(operator, &serve("split on=60%,off=40%"), MOVED);
+        assert_omits(operator, &serve("split on=60%,off=40%"), MOVED);
+        assert_warns(operator, &serve("split on=40%,off=60%"), MOVED);
+        assert_warns(operator, &serve("split on=60%,off=40% by org"), MOVED);
     });
 }
 

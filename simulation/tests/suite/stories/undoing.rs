@@ -494,19 +494,62 @@ fn a_revert_brings_back_no_audience_of_an_ended_experiment() {
     });
 }
 
-#[test]
-fn a_release_names_the_rule_that_a_ship_to_an_audience_left() {
-    with_flag(|_, operator| {
+fn with_ship_to_spain(steps: impl FnOnce(&Story, &Person<'_>) + Send) {
+    with_flag(|story, operator| {
         operator.run(&format!("experiment run f --metric order --for {SPAIN}"));
         operator.run("experiment stop f-test --ship on");
+        steps(story, operator);
+    });
+}
 
-        for release in ["flag on f".to_owned(), format!("flag on f --for {TEAM}")] {
-            let said = operator.run(&release);
-            assert_says(&said, "does not reach the users of the rule outside-");
+/// How many of the 60 users each in Spain and Italy have the flag.
+fn by_country(operator: &Person<'_>) -> [usize; 2] {
+    let served = crowd(operator);
+    ["ES", "IT"].map(|country| count_on(&served, |user| user.country == country))
+}
+
+#[test]
+fn a_release_after_a_ship_to_an_audience_reaches_the_others() {
+    for (release, in_italy) in [
+        (r#"flag on f --for 'country = "IT"' --share 30%"#, 5..=31),
+        (r#"flag on f --for 'country = "IT"'"#, 60..=60),
+        ("flag on f --share 30%", 5..=31),
+        ("flag on f", 60..=60),
+        (
+            r#"rollout start f --for 'country = "IT"' --by-time --stages 30,100"#,
+            5..=31,
+        ),
+        ("rollout start f --by-time --stages 30,100", 5..=31),
+    ] {
+        with_ship_to_spain(|_, operator| {
+            operator.run(release);
+            let [spain, italy] = by_country(operator);
+            assert_eq!(spain, 60, "{release}");
+            assert!(in_italy.contains(&italy), "{release}: {italy}");
+        });
+    }
+}
+
+#[test]
+fn a_timed_release_after_a_ship_to_an_audience_returns_to_that_audience() {
+    with_ship_to_spain(|story, operator| {
+        for release in [r#"--for 'country = "IT"'"#, "--share 100%"] {
+            operator.run(&format!("flag on f {release} --until +1h"));
+            assert_eq!(by_country(operator), [60, 60], "{release}");
+            story.skip(2 * HOUR);
+            assert_eq!(by_country(operator), [60, 0], "{release}");
         }
-        let refusal = operator.attempt("rollout start f --by-time").stderr;
-        assert_says(&refusal, "the rule outside-");
-        assert_eq!(count_on(&crowd(operator), |_| true), 60);
+    });
+}
+
+#[test]
+fn a_release_after_a_ship_to_an_audience_keeps_a_persons_exclusion() {
+    with_ship_to_spain(|_, operator| {
+        operator.run(&format!("flag off f --for {TEAM}"));
+        for release in [r#"flag on f --for 'country = "IT"'"#, "flag on f"] {
+            operator.run(release);
+            assert_eq!(by_country(operator), [40, 40], "{release}");
+        }
     });
 }
 

@@ -82,7 +82,9 @@ pub fn keep_rewritten_rules(sides: Sides<&Flag>) -> (Merged<Vec<Rule>>, Vec<Item
         };
         let merged = rules(lists, Roles::of(sides.current));
         let id = match merged.conflicts.first() {
-            None | Some(Conflict::Changed { .. }) => return (merged, kept),
+            None | Some(Conflict::Changed { .. } | Conflict::RuleOvertakes(_)) => {
+                return (merged, kept);
+            }
             Some(Conflict::RulesReordered) => break,
             Some(
                 Conflict::RuleForOthers(id)

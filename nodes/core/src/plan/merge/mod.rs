@@ -21,7 +21,7 @@ use prost::Message as _;
 use prost_types::Struct;
 
 pub use self::kept::item_of;
-use self::rules::{Roles, rules};
+use self::rules::{Roles, overtaking, rules};
 
 #[derive(Debug, Clone, PartialEq)]
 pub struct Merged<T> {
@@ -148,6 +148,7 @@ pub(crate) fn flag(sides: Sides<&Flag>, paths: &[String]) -> Merged<Flag> {
                 let merged = rules(lists, Roles::of(sides.current));
                 value.rules = merged.value;
                 conflicts.extend(merged.conflicts);
+                conflicts.extend(overtaking(sides, &value.rules));
             }
             "prerequisites" => value.prerequisites = prerequisites(sides, &mut conflicts),
             "metadata" => value.metadata = metadata(sides, &mut conflicts),

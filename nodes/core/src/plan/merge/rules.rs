@@ -299,6 +299,36 @@ fn would_undo(rule: &Rule, other: &Rule, base: &[Rule], off: Option<&str>) -> bo
     is_lowered && withheld(other, off) > withheld(rule, off) && lint::contradiction(&both).is_none()
 }
 
+/// As [`withheld`], of the users whom no rule names. `None` if the flag has neither a rule for everyone nor a default.
+fn withheld_from_rest(flag: &Flag, off: Option<&str>) -> Option<u32> {
+    if let Some(rule) = flag.rules.iter().find(|rule| rule.conditions.is_empty()) {
+        return Some(withheld(rule, off));
+    }
+    let default = flag.default_variant.as_deref()?;
+    Some(if Some(default) == off { ALL } else { 0 })
+}
+
+/// The first of the `merged` rules that would undo a decrease for everyone. It cannot go behind that decrease, where it would
+/// serve nobody.
+pub(super) fn overtaking(sides: Sides<&Flag>, merged: &[Rule]) -> Option<Conflict> {
+    let off = Roles::of(sides.current).off;
+    let withheld_now = withheld_from_rest(sides.current, off)?;
+    if withheld_now <= withheld_from_rest(sides.base, off)? {
+        return None;
+    }
+
+    let has_audience = |rule: &&Rule| !rule.conditions.is_empty();
+    let takes_from_rest = |rule: &Rule| {
+        let mut present = sides.current.rules.iter().take_while(has_audience);
+        !present.any(|other| lint::covers(&other.conditions, &rule.conditions))
+    };
+    merged
+        .iter()
+        .take_while(has_audience)
+        .find(|rule| withheld(rule, off) < withheld_now && takes_from_rest(rule))
+        .map(|rule| Conflict::RuleOvertakes(rule.id.clone()))
+}
+
 /// After what others have added, but before the rules that follow it in the edit and any that would take its users.
 /// It never comes before an exclusion or a decrease that it would undo.
 fn place_before(

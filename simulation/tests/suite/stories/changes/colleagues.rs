@@ -34,6 +34,28 @@ fn a_new_rule_stays_behind_a_later_exclusion_or_decrease() {
 }
 
 #[test]
+fn a_new_rule_does_not_overtake_a_later_decrease_for_everyone() {
+    const REST: &str = "--rule 'rest: always -> sticky on=30%,off=70%'";
+    const NEW: &str = r#"--rule 'italy: country = "IT" -> on'"#;
+    Story::play(1, |story| {
+        let operator = story.operator();
+        for (key, share) in [("maps", 0), ("tips", 5)] {
+            operator.run(&format!("flag create {key}"));
+            operator.run(&format!("flag set {key} --update {REST}"));
+            operator.run(&format!(
+                "--yes change submit --reason Wider --at +1h -- flag set {key} --update {NEW} {REST}"
+            ));
+            let decrease = operator.attempt(&format!("--yes flag on {key} --share {share}%"));
+            assert_says(&decrease.stderr, "its rule italy gives some users more");
+            let lowered = served(&operator, key);
+
+            story.skip(2 * HOUR);
+            assert_eq!(served(&operator, key), lowered, "{key}");
+        }
+    });
+}
+
+#[test]
 fn a_refresh_names_the_exclusion_or_decrease_that_it_would_undo() {
     Story::play(1, |story| {
         let operator = story.operator();

@@ -128,7 +128,9 @@ const PLANTS: [Plant; CHECKS.len()] = {
             "the same share serves the same users",
             "raised-share",
             "share-70",
-            Command("flag set cart --update --rule 'always -> split off=50%,on=50%'"),
+            Command(
+                "flag set cart --update --rule 'always -> split off=50%,on=50% hashed unleash \"cart\"'",
+            ),
         ),
         plant(
             "nothing changes by itself",

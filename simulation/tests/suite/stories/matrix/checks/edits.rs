@@ -57,6 +57,15 @@ pub fn changed(before: &View, after: &View, may_change: impl Fn(&str) -> bool) -
         .collect()
 }
 
+/// Whether the operation releases `cart` after a ship to Germany. The rule that the ship has left excludes nobody.
+fn releases_after_ship(record: &Record) -> bool {
+    let cart = record.before.cart();
+    let command = record.step.operation.command;
+    !cart.audience_rules.is_empty()
+        && cart.allocation.is_none()
+        && (command.starts_with("flag on ") || command.starts_with("rollout start "))
+}
+
 /// Whether an override or another audience's rule keeps a user of the operation's audience out of its reach.
 fn is_kept(record: &Record, user: &User) -> bool {
     let Record { before, after, .. } = record;
@@ -74,6 +83,10 @@ fn is_kept(record: &Record, user: &User) -> bool {
         && !has_rule_for_all
         && before.cart().targeting.is_empty();
     let audiences = [Users::Country(user.country), Users::Plan(user.plan)];
+    let has_rule = |audience: &Users| before.rule(&audience.conditions().unwrap()).is_some();
+    if releases_after_ship(record) && user.country != "DE" && !audiences.iter().any(has_rule) {
+        return false;
+    }
     let has_share = audiences
         .iter()
         .any(|audience| before.share(&audience.conditions().unwrap()).is_some());
@@ -169,7 +182,11 @@ pub fn other_fields(record: &Record) -> Vec<Finding> {
         let is_returned = has_campaign_stopped && path == "flags/cart/autonomy/growth";
         let follows_default = default_stand_in(record)
             .is_some_and(|audience| path == format!("flags/cart/rules/{audience}"));
-        is_done_for(record, path) && (operation.names_field(path) || is_returned || follows_default)
+        let is_of_ship = path == "flags/cart/defaultVariant"
+            || path.starts_with("flags/cart/rules/") && path.contains("country-de");
+        let rewrites_ship = is_of_ship && releases_after_ship(record);
+        is_done_for(record, path)
+            && (operation.names_field(path) || is_returned || follows_default || rewrites_ship)
     })
 }
 
