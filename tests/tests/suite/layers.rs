@@ -56,6 +56,7 @@ const LAYERS: &[(&str, Names, &[Names])] = &[
             "nodes/plot",
             "nodes/telemetry",
             "nodes/text",
+            "nodes/values",
         ],
         &[IO, &["featureops-cluster", "featureops-actors"]],
     ),
