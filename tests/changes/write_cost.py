@@ -121,7 +121,7 @@ def compare(older_binary: str, flag_count: int, rounds: int, writes: int) -> boo
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--flags", type=int, nargs="+", default=[100, 10_000])
-    parser.add_argument("--rounds", type=int, default=15)
+    parser.add_argument("--rounds", type=int, default=31)
     parser.add_argument("--writes", type=int, default=100, help="in each round")
     options = parser.parse_args()
 
