@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use featureops_text::internal::cut::Cut;
+use featureops_proto::internal::cut::Cut;
 use serde_json::{Value, json};
 
 /// Some agents replace a result of more than 50,000 characters with a file.

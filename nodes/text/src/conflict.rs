@@ -191,7 +191,7 @@ impl Display for Conflict {
 /// The first few items, and the number of the others.
 #[must_use]
 pub fn listed(items: &[impl Display], separator: &str) -> String {
-    crate::internal::cut::Cut::new(items, MAX_NAMED).joined(separator)
+    featureops_proto::internal::cut::Cut::new(items, MAX_NAMED).joined(separator)
 }
 
 /// Why an edit cannot be applied, and what to do. `Ok` without conflicts.

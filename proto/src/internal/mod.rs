@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod backoff;
 pub mod byte_order_mark;
+pub mod cut;
 pub mod decision;
 pub mod flag;
 pub mod ids;

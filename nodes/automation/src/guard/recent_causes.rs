@@ -8,8 +8,8 @@ use featureops_core::Core;
 use featureops_guard::diagnosis::FlagEvidence;
 
 use featureops_guard::{quantile_of, suggest, suspects};
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::{GuardReading, GuardRule};
-use featureops_text::internal::cut::Cut;
 
 use super::read::Window;
 use super::routes::MAX_OTHER_FLAGS;

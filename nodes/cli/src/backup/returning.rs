@@ -1,13 +1,13 @@
 //! Shows what a restore brings back, and how to release the automation that it holds.
 
 use featureops_proto::internal::PRODUCTION;
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::timestamp_if_set;
 use featureops_proto::v1::Token;
 use featureops_server::backup::returning::{Hold, Resumed, Returning};
 use featureops_state::standing::Subject;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{key_of, plural, word_of};
-use featureops_text::internal::cut::{Cut, more_text};
 use featureops_text::span::moment_text;
 use prost_types::Timestamp;
 use serde_json::{Value, json};

@@ -1,11 +1,11 @@
 //! Campaigns and the digest as tables.
 
 use featureops_decision::campaign::digest::achievement;
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::v1;
 use featureops_state::campaigns::open_round;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{count_text, key_of, part_text, share_text, value_text, word_of};
-use featureops_text::internal::cut::{Cut, more_text};
 use featureops_text::span::moment_text;
 
 use crate::autonomy::level_text;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::measured_baseline::Group;
@@ -11,7 +12,6 @@ use featureops_terminal::calls;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::Session;
 use featureops_text::format::{count_text, digits, part_text, value_text};
-use featureops_text::internal::cut::Cut;
 use featureops_text::internal::ratio::window_owner;
 use featureops_text::span::parse_span;
 use featureops_text::window::window_seconds;

@@ -9,9 +9,9 @@ use featureops_proto::v1::rollout_status::Advice;
 use featureops_proto::v1::totals_check::Outcome;
 use featureops_proto::v1::{self, OnHarm, Rollout};
 
+use featureops_proto::internal::cut::Cut;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_text::format::{key_of, plural, word_of};
-use featureops_text::internal::cut::Cut;
 use featureops_text::internal::review::{ROLLED_BACK, rollout_outcome, stages};
 use featureops_text::span::{moment_text, span_text};
 use featureops_text::words;

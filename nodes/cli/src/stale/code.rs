@@ -8,13 +8,13 @@ use clap::{Args, Subcommand};
 use featureops_coderefs::{
     Keys, Kind, Note, Progress, Reference, Removal, Repository, Survey, Wrapper,
 };
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::render::{parse_object, read_text};
 use featureops_terminal::session::{Session, print, progress};
 use featureops_terminal::settings::Output;
 use featureops_text::format::plural;
-use featureops_text::internal::cut::{Cut, more_text};
 use indicatif::ProgressBar;
 use serde_json::{Value, json};
 

@@ -38,9 +38,9 @@ use futures_util::future::{BoxFuture, ready};
 use prelude::*;
 
 mod prelude {
+    pub use featureops_proto::internal::cut::Cut;
     pub use featureops_proto::v1::token::Role;
     pub use featureops_proto::v1::{self};
-    pub use featureops_text::internal::cut::Cut;
     pub use featureops_text::words;
     pub use maud::{Html, html};
     pub use tonic::Status;

@@ -9,8 +9,8 @@ pub mod problem;
 pub mod text;
 
 pub use copy::{copyable, secret};
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::v1::experiment_result::Reading;
-use featureops_text::internal::cut::{Cut, more_text};
 use featureops_text::internal::result::reading_title;
 pub use fields::{
     area_text, field_error, file_picker, hidden, hidden_message, option_card, options, submit,

@@ -4,10 +4,10 @@ use featureops_api::rpc::memory_service_server::MemoryService as _;
 use featureops_automation::memory;
 use featureops_language::Intent;
 use featureops_language::request::{Step, Verb};
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::{self, AskResponse};
 use featureops_text::format::{Decimals::UpTo, percent, shell_word};
-use featureops_text::internal::cut::Cut;
 use featureops_text::internal::proposal;
 use tonic::Status;
 

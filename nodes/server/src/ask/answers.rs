@@ -9,11 +9,11 @@ use featureops_automation::memory::embeddings;
 use featureops_core::refusal;
 use featureops_core::usage::sample::{attribute, insert};
 use featureops_language::{Action, Condition, Intent, Operator, SEGMENT, USER};
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::{self, AskResponse};
 use featureops_serving::host;
 use featureops_serving::services::evaluation::Evaluations;
 use featureops_text::format::key_of;
-use featureops_text::internal::cut::Cut;
 use prost_types::Struct;
 use tonic::Status;
 

@@ -5,11 +5,11 @@ use featureops_automation::guard::recent_causes::{self, RecentCauses};
 use featureops_guard::report::plain_readings as wording;
 use featureops_guard::suggest;
 use featureops_language::request::Step;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::units::HOUR_MS;
 use featureops_proto::timestamp;
 use featureops_state::guards::settings::{REQUEST_DURATION, REQUEST_ERRORS};
 use featureops_text::format::plural;
-use featureops_text::internal::cut::Cut;
 use featureops_text::span::{moment_text, span_text};
 use tonic::Status;
 

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use featureops_language::Intent;
 use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::{AuditRecord, FlagVersionRecord, Incident};
 use featureops_state::store::Resource as _;
 use featureops_state::{MAX_DECISIONS_PER_FLAG, State};
 use featureops_text::format::{count_text, key_of};
-use featureops_text::internal::cut::Cut;
 use featureops_text::span::moment_text;
 use prost_types::Timestamp;
 use tonic::Status;

@@ -507,7 +507,7 @@ pub fn unused(caller: &Caller, since: i64) -> AskResponse {
             }),
     );
 
-    let more = featureops_text::internal::cut::more_text(found.len().saturating_sub(MAX_RESULTS));
+    let more = featureops_proto::internal::cut::more_text(found.len().saturating_sub(MAX_RESULTS));
     lines.extend(more.map(|more| format!("  {more}")));
 
     AskResponse {

@@ -9,13 +9,13 @@ use featureops_api::rpc::impact_service_server::ImpactService as _;
 use featureops_core::definition;
 use featureops_core::targeting::share::ALL;
 use featureops_evaluation::lint;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::flag::serving;
 use featureops_proto::log::entry::Command;
 use featureops_proto::v1::experiment::{Policy, State as Phase};
 use featureops_proto::v1::{self, AutonomyLevel, ChangeReview, Experiment, ExperimentReview, Flag};
 use featureops_state::State;
 use featureops_text::format::key_of;
-use featureops_text::internal::cut::Cut;
 
 use crate::caller::Caller;
 use crate::services::experiment::Experiments;

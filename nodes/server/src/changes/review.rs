@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use featureops_core::targeting::exclusion::excludes;
 use featureops_core::targeting::share::{same_conditions, serves};
 use featureops_evaluation::lint;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::flag::{is_audience_rule, off_variant, on_variant};
 use featureops_proto::internal::targeting::variant_of_rest;
 use featureops_proto::internal::words::ChangeKind;
@@ -21,7 +22,6 @@ use featureops_state::store::parse_record_name;
 use featureops_state::traffic::Mover;
 use featureops_state::{Shards, State};
 use featureops_text::format::{capitalized, key_of, plural};
-use featureops_text::internal::cut::Cut;
 use featureops_text::internal::serving;
 use featureops_text::words;
 

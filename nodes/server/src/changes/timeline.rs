@@ -6,6 +6,7 @@ use featureops_automation::insights::standing_text;
 use featureops_core::targeting::intent;
 use featureops_core::targeting::timeline::{Standing, Step, Timeline};
 use featureops_evaluation::lint;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::targeting::is_launch;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -15,7 +16,6 @@ use featureops_proto::v1::{ChangeRequest, ChangeReview, Condition, Flag, Schedul
 use featureops_state::State;
 use featureops_state::changes::is_end;
 use featureops_text::format::{capitalized, key_of, value_text};
-use featureops_text::internal::cut::Cut;
 use featureops_text::words;
 
 use super::evidence::note_left_out;

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use featureops_core::targeting::share::{ALL, same_conditions};
 use featureops_evaluation::lint::covers;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::ask_plan::RemovedRules;
 use featureops_proto::v1::ask_step::Request as Operation;
@@ -13,7 +14,6 @@ use featureops_proto::{Collection, Name};
 use featureops_state::State;
 use featureops_state::consequences::{Finding, Kind};
 use featureops_text::format::{key_of, plural};
-use featureops_text::internal::cut::Cut;
 use featureops_text::words;
 
 use crate::changes::timeline;

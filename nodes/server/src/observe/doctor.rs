@@ -29,6 +29,7 @@ use featureops_cluster::{Health, Surveyed};
 use featureops_core::replication::peer_key;
 use featureops_core::replication::unit_key::Standing;
 use featureops_core::request;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::log::ErasuresRecord;
 use featureops_proto::v1::NodeHealth;
 use featureops_proto::v1::member::Mark;
@@ -38,7 +39,6 @@ use featureops_serving::fronts::in_process;
 use featureops_serving::host::Host;
 use featureops_state::{LEAST_HISTORY, LedgerUsage, MAX_HISTORY, MAX_HISTORY_BYTES};
 use featureops_text::format::count_text;
-use featureops_text::internal::cut::Cut;
 
 pub(super) use self::capacity::disk_bytes;
 use self::log::{OUTSIDE, is_outside};

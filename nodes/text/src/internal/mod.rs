@@ -3,7 +3,6 @@
 pub mod automation;
 pub mod cap;
 pub mod consequences;
-pub mod cut;
 pub mod dependents;
 pub mod effects;
 pub mod everywhere;

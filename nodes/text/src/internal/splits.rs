@@ -1,8 +1,7 @@
 //! Names the flags of a flagd document that hash their users, because flagd's providers may hash them differently.
 
+use featureops_proto::internal::cut::Cut;
 use serde_json::Value;
-
-use super::cut::Cut;
 
 const NAMES_SHOWN: usize = 20;
 

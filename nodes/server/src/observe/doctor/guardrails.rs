@@ -1,11 +1,11 @@
 //! Checks that guardrails have data, that telemetry is kept, and that the stores have room.
 
 use featureops_automation::guard::health;
+use featureops_proto::internal::cut::Cut;
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::telemetry::DROPS;
 use featureops_text::format::plural;
-use featureops_text::internal::cut::Cut;
 
 use super::Finding;
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use featureops_core::targeting::edit;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit};
 use featureops_proto::v1::not_copied::Kind;
 use featureops_proto::v1::{Environment, Flag, Guard, NotCopied};
 use featureops_proto::{Collection, id_of};
 use featureops_state::{MAX_IMPORT_BYTES, State};
-use featureops_text::internal::cut::Cut;
 use prost::Message as _;
 
 /// Leaves room in the write for shared rules, segments and longer names.

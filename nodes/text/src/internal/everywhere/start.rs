@@ -2,13 +2,13 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::cut::more_text;
 use featureops_proto::internal::names;
 use featureops_proto::v1::not_copied::Kind;
 use featureops_proto::v1::{self, NotCopied};
 
 use super::{Node, Problem};
 use crate::format::plural;
-use crate::internal::cut::more_text;
 
 /// Far more than the flags that a cluster can hold need.
 const BATCHES_MAX: u32 = 10_000;

@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use crate::format::count_text;
+use super::number;
 
 /// The first items of a list, and the number of the others.
 ///
@@ -82,7 +82,7 @@ impl<T: Display> Cut<T> {
 /// What stands for the items that are left out, if there are any.
 #[must_use]
 pub fn more_text(left_out: usize) -> Option<String> {
-    (left_out > 0).then(|| format!("and {} more", count_text(left_out as u64)))
+    (left_out > 0).then(|| format!("and {} more", number::count(left_out as u64)))
 }
 
 #[cfg(test)]
