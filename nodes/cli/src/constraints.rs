@@ -42,7 +42,7 @@ impl Constraints {
 
 /// JSON if it parses, or else text.
 pub fn parse_value(text: &str) -> Value {
-    serde_json::from_str(text).map_or_else(|_| text.into(), featureops_text::json::value)
+    serde_json::from_str(text).map_or_else(|_| text.into(), featureops_values::json::value)
 }
 
 fn parse_factor(text: &str) -> Result<(String, ListValue), &'static str> {

@@ -28,9 +28,9 @@ use featureops_text::format;
 use featureops_text::format::{key_of, value_of_json, value_text, word_of};
 use featureops_text::internal::everywhere::Edit;
 use featureops_text::internal::serving;
-use featureops_text::json::quote_long_ids;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
+use featureops_values::json::quote_long_ids;
 
 use self::everywhere::{EverywhereArgs, Run};
 use super::listing::{MAX_LISTED, note_older, note_older_changes, parse_limit, read_pages};
@@ -574,7 +574,7 @@ impl ContextArgs {
             let (name, value) = split_pair("--attribute", text, "NAME=VALUE, e.g. country=DE")?;
             let value = serde_json::from_slice(&quote_long_ids(value.as_bytes()))
                 .unwrap_or_else(|_| value.into());
-            featureops_text::json::put_attribute(&mut fields, name, value);
+            featureops_values::context::put_attribute(&mut fields, name, value);
         }
 
         if let Some(unit) = &self.unit {

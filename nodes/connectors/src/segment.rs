@@ -543,9 +543,9 @@ impl<'w> Attributes<'w> {
         let json = if fits || is_wanted { json } else { "\"\"" };
         *spent += name.len() + size(json);
         if *spent <= MAX_MESSAGE_BYTES {
-            let json = featureops_text::json::quote_long_ids(json.as_bytes());
+            let json = featureops_values::json::quote_long_ids(json.as_bytes());
             let value = serde_json::from_slice(&json)
-                .map_or_else(|_| "".into(), featureops_text::json::value);
+                .map_or_else(|_| "".into(), featureops_values::json::value);
             self.values.insert(name.into_owned(), value);
         }
     }

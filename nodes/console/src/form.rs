@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use featureops_proto::v1::ChangeRequest;
 use featureops_text::conflict::{self, Sides};
-use featureops_text::json::put_attribute;
+use featureops_values::context::put_attribute;
 use maud::{Html, html};
 use prost_types::{Struct, Timestamp};
 use tonic::Status;
@@ -185,7 +185,7 @@ impl Form {
         if !self.raw("user").is_empty() {
             fields.insert("targetingKey".to_owned(), self.text("user").into());
         }
-        Ok(featureops_text::json::context(fields))
+        Ok(featureops_values::context::of_fields(fields))
     }
 }
 
@@ -267,7 +267,7 @@ mod tests {
         let expected = r#"{"org": {"plan": "pro", "id": "1152921504606846977"}}"#;
         assert_eq!(
             Some(form.user_context().unwrap().fields),
-            featureops_text::json::parse_fields(expected)
+            featureops_values::json::parse_fields(expected)
         );
     }
 }

@@ -3,7 +3,7 @@
 
 use featureops_evaluation::{Context, Snapshot, compile, evaluate, flagd};
 use featureops_flagfile::{parse, read};
-use featureops_text::json::{Json, object};
+use featureops_values::json::{Json, object};
 use serde_json::{Value, json};
 
 struct Flags {

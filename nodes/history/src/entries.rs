@@ -10,7 +10,7 @@ use featureops_proto::log::{
 };
 use featureops_proto::v1::{Experiment, Outcome};
 use featureops_proto::{Collection, Name, unix_ms};
-use featureops_text::json::Json;
+use featureops_values::json::Json;
 use prost::Message as _;
 
 use crate::Result;

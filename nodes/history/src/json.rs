@@ -35,7 +35,7 @@ impl<'a> Visitor<'a> for Wanted<'_> {
                 .position(|wanted_name| *wanted_name == name)
                 .and_then(|at| self.values.get_mut(at))
             {
-                Some(slot) => *slot = Some(featureops_text::json::value(map.next_value()?)),
+                Some(slot) => *slot = Some(featureops_values::json::value(map.next_value()?)),
                 None => {
                     map.next_value::<IgnoredAny>()?;
                     if name == ALL {
@@ -60,7 +60,7 @@ pub fn pick(json: &[u8], names: &[String], values: &mut [Option<Value>]) {
 }
 
 pub fn all(json: &[u8]) -> BTreeMap<String, Value> {
-    featureops_text::json::object(serde_json::from_slice(json).unwrap_or_default()).fields
+    featureops_values::json::object(serde_json::from_slice(json).unwrap_or_default()).fields
 }
 
 pub fn hash(value: &Value) -> Option<i64> {

@@ -1,6 +1,6 @@
 //! Numbers, values and names formatted for people.
 
-use crate::json::{Json, value};
+use featureops_values::json::{Json, value};
 
 /// A value as JSON, as it stands in a rule's text.
 #[must_use]

@@ -5,7 +5,6 @@ pub mod conflict;
 pub mod draft;
 pub mod format;
 pub mod internal;
-pub mod json;
 pub mod nearest;
 pub mod reach;
 pub mod results;

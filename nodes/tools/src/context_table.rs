@@ -20,8 +20,8 @@ use featureops_proto::v1::{EvaluationError, Reason};
 use featureops_terminal::failure::Failure;
 use featureops_terminal::{render, session};
 use featureops_text::format::value_of_json;
-use featureops_text::json;
 use featureops_text::nearest::{misspelt, suggestion};
+use featureops_values::json;
 use prost_types::{Struct, Value};
 use serde_json::Value as Json;
 

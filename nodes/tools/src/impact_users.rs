@@ -72,7 +72,7 @@ fn context(row: Row<'_>) -> Result<Struct, String> {
         };
 
         if !value.is_null() {
-            featureops_text::json::put_attribute(&mut user, name, value);
+            featureops_values::context::put_attribute(&mut user, name, value);
         }
     }
 
@@ -81,7 +81,7 @@ fn context(row: Row<'_>) -> Result<Struct, String> {
         Value::from(row.raw(key)),
     );
 
-    Ok(featureops_text::json::context(user))
+    Ok(featureops_values::context::of_fields(user))
 }
 
 /// Types a CSV cell. `NO` and `NA` are countries and `007` is a code, so they stay text.

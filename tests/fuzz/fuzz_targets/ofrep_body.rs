@@ -3,7 +3,7 @@
 #![no_main]
 
 use featureops_serving::fronts::ofrep::context;
-use featureops_text::json::Object;
+use featureops_values::json::Object;
 use libfuzzer_sys::fuzz_target;
 
 fuzz_target!(|input: &[u8]| {

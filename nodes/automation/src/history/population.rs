@@ -62,7 +62,7 @@ impl<'a> Population<'a> {
         let listed = day.users.into_iter().map(|(hash, attributes)| {
             (
                 hash,
-                serde_json::json!(featureops_text::json::Object(Some(&attributes))).to_string(),
+                serde_json::json!(featureops_values::json::Object(Some(&attributes))).to_string(),
             )
         });
 

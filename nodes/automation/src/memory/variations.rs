@@ -12,7 +12,7 @@ use featureops_proto::v1::{
     Flag, GenerateVariationsRequest, MemoryForecast, Variation, VariationBrief, VariationSet,
 };
 use featureops_proto::{Collection, Name, check_id, environment_of};
-use featureops_text::json::{self, Json};
+use featureops_values::json::{self, Json};
 use prost_types::Value;
 use serde_json::json;
 use tonic::Status;

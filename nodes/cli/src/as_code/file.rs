@@ -15,8 +15,8 @@ use featureops_terminal::render;
 use featureops_terminal::render::Named;
 use featureops_text::format::key_of;
 use featureops_text::internal::rule_text::{self, default_id};
-use featureops_text::json;
 use featureops_text::rule::{describe_clause, describe_rule_in_percent, parse_clause, parse_rule};
+use featureops_values::json;
 use serde_json::{Map, Value as Json, json};
 
 pub const SECTIONS: [&str; 5] = ["environment", "segments", "metrics", "flags", "guardrails"];

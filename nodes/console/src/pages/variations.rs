@@ -47,7 +47,7 @@ pub fn brief(cx: &Context) -> v1::VariationBrief {
         kind: cx.form.choice("kind"),
         element: cx.form.text("element"),
         current: current.map(|text| {
-            featureops_text::json::value(
+            featureops_values::json::value(
                 serde_json::from_str(&text).unwrap_or_else(|_| text.as_str().into()),
             )
         }),

@@ -7,7 +7,7 @@ use std::fmt::Write as _;
 
 use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, RECEIPT_ATTRIBUTE, TARGETING_KEY_ATTRIBUTE};
 use featureops_proto::log::event_log::Name;
-use featureops_text::json::Json;
+use featureops_values::json::Json;
 use prost::Message as _;
 use prost_types::Value;
 use prost_types::value::Kind;
@@ -360,7 +360,7 @@ mod tests {
         assert!(DEFAULT_KEEP.is_sorted());
         let sent = serde_json::json!({"category": "a\"b", "coupon": "X1", "email": "ada@example.com", "userId": 7, "paid": true,
             "cart": {"total": 2.5, "note": "hi"}, "anonymousId": "a1", "gone": null, "#accountId": "1", "tags": ["x"]});
-        let fields = featureops_text::json::object(sent.as_object().unwrap().clone()).fields;
+        let fields = featureops_values::json::object(sent.as_object().unwrap().clone()).fields;
         let mut out = String::new();
         let mut seen = Name::default();
         let mut object = Object::new(&mut out);
@@ -385,7 +385,7 @@ mod tests {
     #[test]
     fn booleans_from_a_text_file_are_kept_like_others() {
         let sent = serde_json::json!({"gift": "True", "trial": "f", "gender": "f", "ship_to": "NO", "smoker": "true"});
-        let fields = featureops_text::json::object(sent.as_object().unwrap().clone()).fields;
+        let fields = featureops_values::json::object(sent.as_object().unwrap().clone()).fields;
         let mut out = String::new();
         let mut seen = Name::default();
         Keep {

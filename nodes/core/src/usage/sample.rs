@@ -636,7 +636,7 @@ impl Samples {
 
 #[cfg(test)]
 mod tests {
-    use featureops_text::json;
+    use featureops_values::json;
     use serde_json::json;
 
     use super::*;

@@ -149,7 +149,7 @@ impl Metrics {
 
 /// A cell as JSON, or else as text.
 fn value_of(cell: &str) -> prost_types::Value {
-    serde_json::from_str(cell).map_or_else(|_| cell.into(), featureops_text::json::value)
+    serde_json::from_str(cell).map_or_else(|_| cell.into(), featureops_values::json::value)
 }
 
 /// Cuts a note to what the memory stores, so that a long note does not fail the import.

@@ -5,7 +5,7 @@ use featureops_evaluation::yes_or_no;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::Condition;
 use featureops_proto::v1::condition::Operator;
-use featureops_text::json::Json;
+use featureops_values::json::Json;
 use prost_types::Value;
 use prost_types::value::Kind;
 

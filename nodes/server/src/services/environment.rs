@@ -187,7 +187,7 @@ impl EnvironmentService for Environments {
     ) -> Reply<ImportFlagsResponse> {
         let (from, request) = sent(request);
         let id = super::parent(&request.parent)?.to_owned();
-        if featureops_text::json::has_more_objects_than(
+        if featureops_values::json::has_more_objects_than(
             request.document.as_bytes(),
             DOCUMENT_OBJECTS_MAX,
         ) {

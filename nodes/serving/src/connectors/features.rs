@@ -22,7 +22,7 @@ use featureops_evaluation::limits::MAX_UNIT_BYTES;
 use featureops_evaluation::{CompiledFlag, Context, Snapshot};
 use featureops_proto::internal::names;
 use featureops_proto::v1::Outcome;
-use featureops_text::json;
+use featureops_values::json;
 use prost_types::Struct;
 use prost_types::value::Kind;
 

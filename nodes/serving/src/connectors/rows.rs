@@ -14,7 +14,7 @@ use featureops_proto::log::{Batch, BatchReply, Entry, ExposureFact, Ingested, Ou
 use featureops_proto::v1::{Decision, Experiment, ExperimentSummary, Verdict};
 use featureops_state::apply::linking::attribute_id;
 use featureops_text::format::key_of;
-use featureops_text::json::Json;
+use featureops_values::json::Json;
 use prost::Message;
 use serde_json::{Map, Value};
 

@@ -22,7 +22,7 @@ use featureops_api::flagd::evaluation::v2::service_server::{
     Service as _, ServiceServer as ServerV2,
 };
 use featureops_api::flagd::evaluation::{v1, v2};
-use featureops_text::json::{Json as Written, Object, object, quote_long_ids};
+use featureops_values::json::{Json as Written, Object, object, quote_long_ids};
 use prost_types::{Struct, Value};
 use serde_json::{Map, Value as Json, json};
 use tonic::metadata::MetadataMap;

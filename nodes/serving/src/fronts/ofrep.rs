@@ -28,7 +28,7 @@ use axum::routing::{get, post};
 use featureops_core::limits::{CONTEXT_OBJECTS_MAX, FLAGD_REQUEST_BYTES_MAX};
 use featureops_core::refusal::clip;
 use featureops_evaluation::{CompiledFlag, Evaluation, RECEIPT_ATTRIBUTE, Snapshot};
-use featureops_text::json::{Json, Object};
+use featureops_values::json::{Json, Object};
 use percent_encoding::percent_decode_str;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
@@ -547,7 +547,7 @@ pub(super) async fn read(body: Body) -> Result<Vec<u8>, Refusal> {
         bytes.extend_from_slice(&frame);
     }
 
-    if featureops_text::json::has_more_objects_than(&bytes, CONTEXT_OBJECTS_MAX) {
+    if featureops_values::json::has_more_objects_than(&bytes, CONTEXT_OBJECTS_MAX) {
         // Malformed JSON keeps the protocol's own error. This check builds no values.
         if serde_json::from_slice::<serde::de::IgnoredAny>(&bytes).is_err() {
             return Err(Refusal::bad(

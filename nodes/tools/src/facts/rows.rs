@@ -139,7 +139,7 @@ impl Columns {
             );
         }
 
-        Ok(featureops_text::json::context(attributes).fields)
+        Ok(featureops_values::context::of_fields(attributes).fields)
     }
 
     pub fn outcome(&self, row: Row<'_>, metric: Option<&str>) -> Result<v1::Outcome, String> {

@@ -5,7 +5,7 @@
 
 use featureops_evaluation::{Bound, TARGETING_KEY_ATTRIBUTE};
 use featureops_proto::internal::flag::plain_condition;
-use featureops_text::json;
+use featureops_values::json;
 use serde_json::Value;
 use v1::condition::Operator;
 
@@ -393,8 +393,8 @@ mod tests {
 
     use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
     use featureops_proto::v1;
-    use featureops_text::json;
     use featureops_text::rule::{describe_clause, parse_clause};
+    use featureops_values::json;
     use proptest::prelude::*;
 
     use super::{ConditionForm, Operator, Value, item_text};

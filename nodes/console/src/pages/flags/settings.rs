@@ -42,7 +42,7 @@ fn parse_value(kind: ValueType, variant: &str, text: &str) -> Result<prost_types
             format!("The value of {} must be {expected}{place}.", variant.trim()),
         )
     })?;
-    Ok(featureops_text::json::value(json))
+    Ok(featureops_values::json::value(json))
 }
 
 pub fn parse_variants(
@@ -71,7 +71,9 @@ fn value_field(flag: &v1::Flag, value: &prost_types::Value) -> String {
         Some(Kind::NumberValue(number)) if flag.float_variants && number.fract() == 0.0 => {
             format!("{number:.1}")
         }
-        _ => serde_json::to_string_pretty(&featureops_text::json::Json(value)).unwrap_or_default(),
+        _ => {
+            serde_json::to_string_pretty(&featureops_values::json::Json(value)).unwrap_or_default()
+        }
     }
 }
 

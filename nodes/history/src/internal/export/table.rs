@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use featureops_proto::v1::export_column::Type;
 use featureops_proto::v1::{ExportColumn, ExportValues};
-use featureops_text::json::Json;
+use featureops_values::json::Json;
 use prost_types::Value;
 use prost_types::value::Kind;
 

@@ -44,7 +44,7 @@ impl Planner<'_> {
     /// Serves the value, as a new variant if none has it.
     pub(super) fn set_value(&mut self, text: &str, values: &Values) -> Result<(), Declined> {
         let value = serde_json::from_str(text)
-            .map(featureops_text::json::value)
+            .map(featureops_values::json::value)
             .map_err(|_| format!("{text} is not a value."))?;
         let mut flag = self.setup.flag.clone();
         let variant = if let Some((name, _)) = flag

@@ -2,7 +2,7 @@
 
 use featureops_evaluation::internal::{audience, stale_limit};
 use featureops_evaluation::{CompiledFlag, Evaluation, Snapshot, as_float};
-use featureops_text::json::{Json, Object};
+use featureops_values::json::{Json, Object};
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 use serde::Serialize;

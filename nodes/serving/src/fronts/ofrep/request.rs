@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fmt;
 
-use featureops_text::json;
+use featureops_values::json;
 use prost_types::Struct;
 use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};

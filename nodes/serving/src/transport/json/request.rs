@@ -79,7 +79,7 @@ impl Call {
         }
 
         // The codec checks the decoded size only after this parse, in which one object takes kilobytes.
-        if featureops_text::json::has_more_objects_than(json, CONTEXT_OBJECTS_MAX) {
+        if featureops_values::json::has_more_objects_than(json, CONTEXT_OBJECTS_MAX) {
             return Err(too_large(CONTEXT_OBJECTS_MAX, "JSON objects"));
         }
 
@@ -87,7 +87,7 @@ impl Call {
         let options = DeserializeOptions::new().deny_unknown_fields(self.is_native());
         let json = match self.method.parent_service().name() {
             "EvaluationService" | "TrackingService" | "FactService" => {
-                featureops_text::json::quote_long_ids(json)
+                featureops_values::json::quote_long_ids(json)
             }
             _ => json.into(),
         };

@@ -28,7 +28,7 @@ fn evaluate(person: &Person<'_>, flag: &str, user: usize) -> bool {
     let request = v1::EvaluateRequest {
         environment: "production".into(),
         flag: flag.into(),
-        context: Some(featureops_text::json::object(
+        context: Some(featureops_values::json::object(
             context.as_object().unwrap().clone(),
         )),
         ..Default::default()

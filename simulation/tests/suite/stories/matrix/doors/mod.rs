@@ -104,7 +104,8 @@ pub fn command(world: &World<'_>, operation: &Operation, view: &View) -> String 
         return line;
     }
     let variants = view.cart().variants.iter();
-    let variants = variants.map(|(name, value)| (name, json!(featureops_text::json::Json(value))));
+    let variants =
+        variants.map(|(name, value)| (name, json!(featureops_values::json::Json(value))));
     let cart = json!({
         "state": "ENABLED",
         "variants": Value::from_iter(variants),
