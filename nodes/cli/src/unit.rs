@@ -15,6 +15,7 @@ use featureops_terminal::session::{Session, WriteArgs, print, progress, verb};
 use featureops_terminal::settings::Output;
 use featureops_terminal::table_args::{TableArgs, in_file};
 use featureops_text::format::count_text;
+use featureops_text::internal::sheet::{Cell, Sheet};
 use serde_json::json;
 
 #[derive(Debug, Subcommand)]
@@ -168,10 +169,11 @@ async fn hash(
         return session.show_value(&json!({ "units": units }), |_| {});
     }
 
-    // The ids stay as given, because they are the join key.
-    let mut text = String::from("user_id,user_hash\n");
-    text.extend(pairs.map(|(key, hash)| format!("\"{}\",{hash}\n", key.replace('"', "\"\""))));
-    print(&text)
+    let mut sheet = Sheet::new(["user_id", "user_hash"]);
+    for (key, hash) in pairs {
+        sheet.push([Cell::id(key), Cell::id(hash)]);
+    }
+    print(&sheet.into_text())
 }
 
 fn add(sum: &mut v1::EraseUnitResponse, one: v1::EraseUnitResponse) {

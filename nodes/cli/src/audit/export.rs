@@ -18,7 +18,7 @@ use featureops_terminal::render::{json_line, parse_message};
 use featureops_terminal::session::{Session, progress};
 use featureops_terminal::surroundings::stdout;
 use featureops_text::format::{count_text, word_of};
-use featureops_text::internal::sheet::needs_escape;
+use featureops_text::internal::sheet::{self, Cell};
 
 /// Longest line of an export, in bytes. A record may name every flag.
 const LINE_BYTES_MAX: u64 = 16 << 20;
@@ -129,44 +129,35 @@ impl Chain {
     }
 }
 
-fn csv_row(record: &AuditRecord) -> [String; 14] {
+fn csv_header() -> String {
+    sheet::line(COLUMNS.map(Cell::id))
+}
+
+fn csv_line(record: &AuditRecord) -> String {
     let principal = record.principal.clone().unwrap_or_default();
-    [
-        record.number.to_string(),
-        record.position.to_string(),
-        record.time.map(|time| time.to_string()).unwrap_or_default(),
-        word_of(principal.kind().as_str_name(), "KIND_"),
-        principal.id,
-        principal.verified.to_string(),
-        record.action.clone(),
-        record.resource.clone(),
-        record.detail.clone(),
-        record.refused.clone(),
-        hex(&record.previous_hash),
-        hex(&record.hash),
-        record.title.clone(),
-        record.flags.join(" "),
-    ]
-    .map(|cell| {
-        if needs_escape(&cell) {
-            format!("'{cell}")
-        } else {
-            cell
-        }
-    })
+    let time = record.time.map(|time| time.to_string());
+    let cells: [Cell<'_>; COLUMNS.len()] = [
+        Cell::Count(record.number),
+        Cell::Count(record.position),
+        time.map_or(Cell::Empty, Cell::id),
+        Cell::id(word_of(principal.kind().as_str_name(), "KIND_")),
+        Cell::id(&principal.id),
+        Cell::id(principal.verified.to_string()),
+        Cell::id(&record.action),
+        Cell::id(&record.resource),
+        Cell::text(&record.detail),
+        Cell::id(&record.refused),
+        Cell::id(hex(&record.previous_hash)),
+        Cell::id(hex(&record.hash)),
+        Cell::text(&record.title),
+        Cell::id(record.flags.join(" ")),
+    ];
+    sheet::line(cells)
 }
 
 /// Older exports have no escapes. The record's hash tells which reading is right.
 fn record_of(row: &csv::StringRecord) -> Result<AuditRecord, String> {
-    let record = parse_row(
-        &row.iter()
-            .map(|cell| {
-                cell.strip_prefix('\'')
-                    .filter(|rest| needs_escape(rest))
-                    .unwrap_or(cell)
-            })
-            .collect(),
-    )?;
+    let record = parse_row(&row.iter().map(sheet::unescaped).collect())?;
     if audit_hash(&record) == record.hash {
         Ok(record)
     } else {
@@ -294,7 +285,7 @@ async fn written(session: &Session, to: impl Write, format: Format) -> Result<Ch
     };
 
     if format == Format::Csv {
-        put(&csv_line(&COLUMNS)?)?;
+        put(&csv_header())?;
     }
     if kept.last > 0 {
         let mut records = super::records_from(session, kept.first.max(1)).await?;
@@ -314,7 +305,7 @@ async fn written(session: &Session, to: impl Write, format: Format) -> Result<Ch
             chain.add(&record).map_err(broken)?;
             match format {
                 Format::Jsonl => put(&format!("{}\n", json_line(&record)?))?,
-                Format::Csv => put(&csv_line(&csv_row(&record))?)?,
+                Format::Csv => put(&csv_line(&record))?,
             }
         }
 
@@ -329,26 +320,12 @@ async fn written(session: &Session, to: impl Write, format: Format) -> Result<Ch
     Ok(chain)
 }
 
-fn csv_line<T: AsRef<[u8]>>(fields: &[T]) -> Result<String, Failure> {
-    let mut writer = csv::Writer::from_writer(Vec::new());
-    let fault = |error: String| Failure::internal(format!("a line of CSV: {error}"));
-    writer
-        .write_record(fields)
-        .map_err(|error| fault(error.to_string()))?;
-    let bytes = writer
-        .into_inner()
-        .map_err(|error| fault(error.to_string()))?;
-    String::from_utf8(bytes).map_err(|error| fault(error.to_string()))
-}
-
 /// Prints some records, which need not form a chain.
 pub fn print_csv(records: &[AuditRecord]) -> Result<(), Failure> {
-    let mut lines = [csv_line(&COLUMNS)]
-        .into_iter()
-        .chain(records.iter().map(|record| csv_line(&csv_row(record))));
+    let mut lines = std::iter::once(csv_header()).chain(records.iter().map(csv_line));
     lines.try_for_each(|line| {
         stdout()
-            .write_all(line?.as_bytes())
+            .write_all(line.as_bytes())
             .map_err(|error| Failure::output(&error))
     })
 }
@@ -509,12 +486,8 @@ mod tests {
                 .iter()
                 .map(|record| json_line(record).unwrap() + "\n")
                 .collect(),
-            Format::Csv => std::iter::once(csv_line(&COLUMNS).unwrap())
-                .chain(
-                    records
-                        .iter()
-                        .map(|record| csv_line(&csv_row(record)).unwrap()),
-                )
+            Format::Csv => std::iter::once(csv_header())
+                .chain(records.iter().map(csv_line))
                 .collect(),
         }
     }
@@ -527,7 +500,10 @@ mod tests {
                 ..records(1).remove(0)
             };
             record.hash = audit_hash(&record);
-            let mut row = csv_row(&record);
+            let file = csv_header() + &csv_line(&record);
+            let mut reader = csv::Reader::from_reader(file.as_bytes());
+            let read = reader.records().next().unwrap().unwrap();
+            let mut row: Vec<String> = read.iter().map(str::to_owned).collect();
             assert_eq!(row[8], format!("'{detail}"));
             assert_eq!(record_of(&row.iter().collect()).unwrap(), record);
             row[8] = detail.into();

@@ -15,7 +15,7 @@ use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, progress};
 use featureops_text::format::{count_text, plural};
 use featureops_text::internal::hints;
-use featureops_text::internal::sheet;
+use featureops_text::internal::sheet::{self, Cell};
 
 #[derive(Debug, Args)]
 #[command(
@@ -64,17 +64,18 @@ enum Writer {
     Parquet(Box<GroupWriter>),
 }
 
-fn csv_cell(kind: Type, values: &v1::ExportValues, row: usize) -> Option<String> {
+fn csv_cell(kind: Type, values: &v1::ExportValues, row: usize) -> Cell<'_> {
     let integer = values.integers.get(row);
-    match kind {
-        Type::Integer => integer.map(i64::to_string),
-        Type::Time => integer.map(|ms| time_text(*ms)),
-        Type::Number => values.numbers.get(row).map(|value| sheet::number(*value)),
+    let cell = match kind {
+        Type::Integer => integer.map(|integer| Cell::id(integer.to_string())),
+        Type::Time => integer.map(|ms| Cell::id(time_text(*ms))),
+        Type::Number => values.numbers.get(row).copied().map(Cell::number),
         Type::Text | Type::Unspecified => {
             let text = values.texts.get(row).filter(|text| !text.is_empty());
-            text.map(|text| sheet::text(text))
+            text.map(Cell::text)
         }
-    }
+    };
+    cell.unwrap_or(Cell::Empty)
 }
 
 /// Always with milliseconds, because pandas expects one form in a column.
@@ -93,8 +94,8 @@ impl Writer {
     fn new(format: Format, mut file: File, columns: &[v1::ExportColumn]) -> io::Result<Self> {
         match format {
             Format::Csv => {
-                let names = columns.iter().map(|column| sheet::text(&column.name));
-                writeln!(file, "{}", Vec::from_iter(names).join(","))?;
+                let names = columns.iter().map(|column| Cell::text(&column.name));
+                file.write_all(sheet::line(names).as_bytes())?;
                 Ok(Self::Csv(file))
             }
             Format::Parquet => {
@@ -121,8 +122,7 @@ impl Writer {
                 let mut lines = String::new();
                 for row in 0..rows_in(batch) {
                     let cells = typed().map(|(kind, values)| csv_cell(kind, values, row));
-                    lines += &Vec::from_iter(cells.map(Option::unwrap_or_default)).join(",");
-                    lines.push('\n');
+                    lines += &sheet::line(cells);
                 }
                 file.write_all(lines.as_bytes())
             }

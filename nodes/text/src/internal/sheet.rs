@@ -1,6 +1,8 @@
-//! Results and breakdowns as CSV, for the command line and the console.
+//! The one writer of CSV files, and the sheets of results and breakdowns.
 //!
 //! Numbers keep all their digits, and rates and lifts are fractions. A spreadsheet never runs a user's text as a formula.
+
+use std::borrow::Cow;
 
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
@@ -11,48 +13,95 @@ use featureops_proto::v1::{
 use super::effects::conditions_text;
 use super::result::{direction_text, movement_without_direction, reading_text};
 
-/// Whether a spreadsheet would run the cell as a formula. Leading apostrophes are escaped too, so that escaping is reversible.
-#[must_use]
-pub fn needs_escape(cell: &str) -> bool {
-    cell.starts_with(['\t', '\r', '\'']) || cell.trim_start().starts_with(['=', '+', '-', '@'])
+/// A value in a CSV file. Its kind decides how it is quoted and escaped.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Cell<'a> {
+    /// Always quoted, because some spreadsheets also split at semicolons.
+    Text(Cow<'a, str>),
+    /// An id, a heading, a time or a code. Readers join on it, so it changes only where it must.
+    Id(Cow<'a, str>),
+    /// A missing or unbounded number is an empty cell.
+    Number(Option<f64>),
+    Count(u64),
+    Empty,
 }
 
-/// Text is always quoted, because some spreadsheets also split at semicolons.
-#[must_use]
-pub fn text(cell: &str) -> String {
-    let escape = if needs_escape(cell) { "'" } else { "" };
+impl<'a> Cell<'a> {
+    pub fn text(text: impl Into<Cow<'a, str>>) -> Self {
+        Self::Text(text.into())
+    }
 
-    format!("\"{escape}{}\"", cell.replace('"', "\"\""))
-}
+    pub fn id(id: impl Into<Cow<'a, str>>) -> Self {
+        Self::Id(id.into())
+    }
 
-/// An id, which readers join on, so it changes only where it must. A spreadsheet reads `+4930123` and `-17` as numbers.
-#[must_use]
-pub fn id(cell: &str) -> String {
-    let digits = cell.strip_prefix(['+', '-']).unwrap_or(cell);
-    let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());
-    let is_plain = !needs_escape(cell) && !cell.contains([',', ';', '"', '\t', '\r', '\n']);
+    pub fn number(number: impl Into<Option<f64>>) -> Self {
+        Self::Number(number.into())
+    }
 
-    if is_number || is_plain {
-        cell.to_owned()
-    } else {
-        text(cell)
+    fn written(self) -> Cow<'a, str> {
+        match self {
+            Self::Id(id) if is_plain(&id) => id,
+            Self::Id(text) | Self::Text(text) => quoted(&text).into(),
+            Self::Number(Some(number)) if number.is_finite() => number.to_string().into(),
+            Self::Count(count) => count.to_string().into(),
+            Self::Number(_) | Self::Empty => "".into(),
+        }
     }
 }
 
-/// A missing or unbounded number is an empty cell.
-#[must_use]
-pub fn number(value: impl Into<Option<f64>>) -> String {
-    value
-        .into()
-        .filter(|number| number.is_finite())
-        .map(|number| number.to_string())
-        .unwrap_or_default()
+/// Whether a spreadsheet would run the cell as a formula. Leading apostrophes are escaped too, so that escaping is reversible.
+fn needs_escape(cell: &str) -> bool {
+    cell.starts_with(['\t', '\r', '\'']) || cell.trim_start().starts_with(['=', '+', '-', '@'])
 }
 
-fn sheet<const N: usize>(header: [&str; N], rows: Vec<[String; N]>) -> String {
-    let lines = std::iter::once(header.join(",")).chain(rows.iter().map(|row| row.join(",")));
+/// Whether an id can be written as it is. A spreadsheet reads `+4930123` and `-17` as numbers.
+fn is_plain(id: &str) -> bool {
+    let digits = id.strip_prefix(['+', '-']).unwrap_or(id);
+    let is_number = digits.bytes().all(|byte| byte.is_ascii_digit());
+    let needs_quotes = id.contains([',', ';', '"', '\t', '\r', '\n']);
 
-    lines.map(|line| line + "\n").collect()
+    is_number || !(needs_quotes || needs_escape(id))
+}
+
+fn quoted(text: &str) -> String {
+    let escape = if needs_escape(text) { "'" } else { "" };
+
+    format!("\"{escape}{}\"", text.replace('"', "\"\""))
+}
+
+/// One line of a CSV file, with its newline.
+pub fn line<'a>(cells: impl IntoIterator<Item = Cell<'a>>) -> String {
+    let written: Vec<_> = cells.into_iter().map(Cell::written).collect();
+
+    written.join(",") + "\n"
+}
+
+/// The text that [`line()`] was given, from a cell that a CSV reader has taken out of its quotes.
+#[must_use]
+pub fn unescaped(cell: &str) -> &str {
+    cell.strip_prefix('\'')
+        .filter(|rest| needs_escape(rest))
+        .unwrap_or(cell)
+}
+
+/// A CSV file in memory, whose rows all have `N` cells.
+pub struct Sheet<const N: usize>(String);
+
+impl<const N: usize> Sheet<N> {
+    #[must_use]
+    pub fn new(header: [&str; N]) -> Self {
+        Self(line(header.map(Cell::id)))
+    }
+
+    pub fn push(&mut self, row: [Cell<'_>; N]) {
+        self.0 += &line(row);
+    }
+
+    #[must_use]
+    pub fn into_text(self) -> String {
+        self.0
+    }
 }
 
 /// What the reader of the file must know about a row.
@@ -96,44 +145,44 @@ pub fn of_metrics<'a>(groups: impl IntoIterator<Item = (&'a str, &'a [MetricResu
         "note",
     ];
 
-    let mut rows = Vec::new();
+    let mut sheet = Sheet::new(header);
     for (group, results) in groups {
         for result in results {
             let metric = result.metric.clone().unwrap_or_default();
             let has_numbers = !result.cells.is_empty();
             let placeholder = (!has_numbers).then(Default::default);
 
-            rows.extend(result.cells.iter().chain(&placeholder).map(|cell| {
+            for cell in result.cells.iter().chain(&placeholder) {
                 let reading = movement_without_direction(result, cell)
                     .unwrap_or_else(|| reading_text(cell.reading()));
 
-                [
-                    text(group),
-                    text(&metric.metric),
-                    text(&metric.role().as_str_name().to_lowercase()),
-                    text(direction_text(
+                sheet.push([
+                    Cell::text(group),
+                    Cell::text(&metric.metric),
+                    Cell::text(metric.role().as_str_name().to_lowercase()),
+                    Cell::text(direction_text(
                         metric.lower_is_better,
                         metric.direction_assumed,
                     )),
-                    text(&cell.variant),
-                    number(has_numbers.then_some(cell.users as f64)),
-                    number(has_numbers.then_some(cell.total)),
-                    number(cell.mean),
-                    number(cell.lift),
-                    number(cell.lift_lower),
-                    number(cell.lift_upper),
-                    number(cell.difference),
-                    number(cell.difference_lower),
-                    number(cell.difference_upper),
-                    number(cell.p_value),
-                    text(reading),
-                    text(note(result, cell)),
-                ]
-            }));
+                    Cell::text(&cell.variant),
+                    Cell::number(has_numbers.then_some(cell.users as f64)),
+                    Cell::number(has_numbers.then_some(cell.total)),
+                    Cell::number(cell.mean),
+                    Cell::number(cell.lift),
+                    Cell::number(cell.lift_lower),
+                    Cell::number(cell.lift_upper),
+                    Cell::number(cell.difference),
+                    Cell::number(cell.difference_lower),
+                    Cell::number(cell.difference_upper),
+                    Cell::number(cell.p_value),
+                    Cell::text(reading),
+                    Cell::text(note(result, cell)),
+                ]);
+            }
         }
     }
 
-    sheet(header, rows)
+    sheet.into_text()
 }
 
 #[must_use]
@@ -174,28 +223,29 @@ pub fn of_query(result: &QueryResult, with_days: bool) -> String {
         "exploratory",
         "note",
     ];
-    let cells = |table: &str, row: &QueryRow| {
-        [
-            text(table),
-            text(&row.segment),
-            text(&row.step),
-            text(&row.day),
-            number(row.days_since_exposure.map(f64::from)),
-            text(&row.metric),
-            text(&row.variant),
-            row.users.to_string(),
-            number(row.total),
-            number(row.mean),
-            number(row.lift),
-            number(row.lift_lower),
-            number(row.lift_upper),
-            number(row.difference),
-            number(row.difference_lower),
-            number(row.difference_upper),
-            number(row.p_value),
-            result.exploratory.to_string(),
-            text(&remarks),
-        ]
+    let mut sheet = Sheet::new(header);
+    let mut add = |table: &str, row: &QueryRow| {
+        sheet.push([
+            Cell::text(table),
+            Cell::text(&row.segment),
+            Cell::text(&row.step),
+            Cell::text(&row.day),
+            Cell::number(row.days_since_exposure.map(f64::from)),
+            Cell::text(&row.metric),
+            Cell::text(&row.variant),
+            Cell::Count(row.users.into()),
+            Cell::number(row.total),
+            Cell::number(row.mean),
+            Cell::number(row.lift),
+            Cell::number(row.lift_lower),
+            Cell::number(row.lift_upper),
+            Cell::number(row.difference),
+            Cell::number(row.difference_lower),
+            Cell::number(row.difference_upper),
+            Cell::number(row.p_value),
+            Cell::id(result.exploratory.to_string()),
+            Cell::text(&remarks),
+        ]);
     };
 
     let mut tables = vec![("result", &result.rows), ("steps", &result.steps)];
@@ -204,10 +254,11 @@ pub fn of_query(result: &QueryResult, with_days: bool) -> String {
         tables.push(("by days since exposure", &result.by_days_since_exposure));
     }
 
-    let rows = tables
-        .into_iter()
-        .flat_map(|(table, rows)| rows.iter().map(move |row| cells(table, row)));
-    sheet(header, rows.collect())
+    for (table, rows) in tables {
+        rows.iter().for_each(|row| add(table, row));
+    }
+
+    sheet.into_text()
 }
 
 /// The segments that stand out.
@@ -223,20 +274,21 @@ pub fn of_segments(search: &SegmentSearch) -> String {
         "others_difference",
         "p_value",
     ];
-    let rows = search.findings.iter().map(|finding| {
-        [
-            text(&conditions_text(finding)),
-            text(&search.metric),
-            text(&finding.variant),
-            number(finding.share),
-            number(finding.effect),
-            number(finding.standard_error),
-            number(finding.others_effect),
-            number(finding.adjusted_p_value),
-        ]
-    });
+    let mut sheet = Sheet::new(header);
+    for finding in &search.findings {
+        sheet.push([
+            Cell::text(conditions_text(finding)),
+            Cell::text(&search.metric),
+            Cell::text(&finding.variant),
+            Cell::number(finding.share),
+            Cell::number(finding.effect),
+            Cell::number(finding.standard_error),
+            Cell::number(finding.others_effect),
+            Cell::number(finding.adjusted_p_value),
+        ]);
+    }
 
-    sheet(header, rows.collect())
+    sheet.into_text()
 }
 
 /// The effect on all users, and on each group that the report has.
@@ -252,17 +304,18 @@ pub fn of_uplift(report: &UpliftReport) -> String {
         "difference_lower",
         "difference_upper",
     ];
-    let cells = |table: &str, group: &UpliftSegment| {
-        [
-            text(table),
-            text(&group.name),
-            text(&report.outcome),
-            text(&report.treatment),
-            group.users.to_string(),
-            number(group.effect.map(|effect| effect.estimate)),
-            number(group.effect.map(|effect| effect.lower)),
-            number(group.effect.map(|effect| effect.upper)),
-        ]
+    let mut sheet = Sheet::new(header);
+    let mut add = |table: &str, group: &UpliftSegment| {
+        sheet.push([
+            Cell::text(table),
+            Cell::text(&group.name),
+            Cell::text(&report.outcome),
+            Cell::text(&report.treatment),
+            Cell::Count(group.users.into()),
+            Cell::number(group.effect.map(|effect| effect.estimate)),
+            Cell::number(group.effect.map(|effect| effect.lower)),
+            Cell::number(group.effect.map(|effect| effect.upper)),
+        ]);
     };
     let everyone = UpliftSegment {
         name: "all".to_owned(),
@@ -271,27 +324,89 @@ pub fn of_uplift(report: &UpliftReport) -> String {
         ..UpliftSegment::default()
     };
 
-    let mut rows = vec![cells("result", &everyone)];
-    rows.extend(
-        report
-            .quintiles
-            .iter()
-            .map(|group| cells("by predicted effect", group)),
-    );
-    rows.extend(
-        report
-            .segments
-            .iter()
-            .map(|group| cells("by segment", group)),
-    );
+    add("result", &everyone);
+    for group in &report.quintiles {
+        add("by predicted effect", group);
+    }
+    for group in &report.segments {
+        add("by segment", group);
+    }
     for check in &report.fairness {
-        rows.extend(
-            check
-                .groups
-                .iter()
-                .map(|group| cells(&format!("by {}", check.attribute), group)),
-        );
+        for group in &check.groups {
+            add(&format!("by {}", check.attribute), group);
+        }
     }
 
-    sheet(header, rows)
+    sheet.into_text()
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::ResultMetric;
+
+    use super::*;
+
+    const FORMULA: &str = "=SUM(A1)";
+
+    #[test]
+    fn text_and_ids_never_become_formulas_and_read_back_as_they_were() {
+        for text in [FORMULA, "+A1", "-2+5", "@A1", "\t=1", " =1", "'=1", "'"] {
+            let expected = format!("\"'{text}\",\"'{text}\"\n");
+            assert_eq!(line([Cell::text(text), Cell::id(text)]), expected);
+            assert_eq!(unescaped(&format!("'{text}")), text);
+        }
+    }
+
+    #[test]
+    fn ids_and_numbers_change_only_where_they_must() {
+        let ids = ["007", "+4930123", "-17", "a;b", "a\"b"];
+        assert_eq!(
+            line(ids.map(Cell::id)),
+            "007,+4930123,-17,\"a;b\",\"a\"\"b\"\n"
+        );
+
+        let numbers = [
+            Cell::number(-0.5),
+            Cell::number(f64::NAN),
+            Cell::Empty,
+            Cell::Count(u64::MAX),
+        ];
+        assert_eq!(line(numbers), "-0.5,,,18446744073709551615\n");
+    }
+
+    #[test]
+    fn every_sheet_escapes_the_names_that_users_chose() {
+        let metric = MetricResult {
+            metric: Some(ResultMetric {
+                metric: FORMULA.into(),
+                ..ResultMetric::default()
+            }),
+            ..MetricResult::default()
+        };
+        let query = QueryResult {
+            rows: vec![QueryRow {
+                segment: FORMULA.into(),
+                ..QueryRow::default()
+            }],
+            ..QueryResult::default()
+        };
+        let search = SegmentSearch {
+            metric: FORMULA.into(),
+            findings: vec![Default::default()],
+            ..SegmentSearch::default()
+        };
+        let uplift = UpliftReport {
+            treatment: FORMULA.into(),
+            ..UpliftReport::default()
+        };
+
+        for sheet in [
+            of_metrics([("all", &[metric][..])]),
+            of_query(&query, false),
+            of_segments(&search),
+            of_uplift(&uplift),
+        ] {
+            assert!(sheet.contains(",\"'=SUM(A1)\","), "{sheet}");
+        }
+    }
 }

@@ -4,6 +4,8 @@ mod input;
 pub mod live;
 mod show;
 
+use std::fs::File;
+use std::io::{self, BufWriter, Write as _};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -13,7 +15,7 @@ use featureops_terminal::render;
 use featureops_terminal::session::progress;
 use featureops_terminal::settings::Output;
 use featureops_terminal::table_args::{TableArgs, in_file};
-use featureops_text::internal::sheet;
+use featureops_text::internal::sheet::{self, Cell};
 use featureops_text::rule::describe_rule;
 use featureops_uplift::{Fit, Score};
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
@@ -82,28 +84,25 @@ fn write_scores(
     path: &Path,
     scores: &[Score],
     ids: Option<&(String, Vec<String>)>,
-) -> csv::Result<()> {
-    // `sheet::id` quotes the only cells that can need it.
-    let mut writer = csv::WriterBuilder::new()
-        .quote_style(csv::QuoteStyle::Never)
-        .from_path(path)?;
+) -> io::Result<()> {
+    let mut file = BufWriter::new(File::create(path)?);
     let header = ["uplift", "propensity", "look_alike", "targeted"];
-    let id_name = ids.map(|(name, _)| sheet::id(name));
-    writer.write_record(header.into_iter().chain(id_name.as_deref()))?;
+    let id_name = ids.map(|(name, _)| name.as_str());
+    let headings = header.into_iter().chain(id_name).map(Cell::id);
+    file.write_all(sheet::line(headings).as_bytes())?;
 
     for (position, score) in scores.iter().enumerate() {
-        let cells = (
-            score.uplift,
-            score.propensity,
-            score.look_alike,
-            u8::from(score.targeted),
-        );
-        match ids.and_then(|(_, ids)| ids.get(position)) {
-            Some(id) => writer.serialize((cells, sheet::id(id)))?,
-            None => writer.serialize(cells)?,
-        }
+        let numbers = [
+            Cell::number(score.uplift),
+            Cell::number(score.propensity),
+            Cell::number(score.look_alike),
+            Cell::Count(score.targeted.into()),
+        ];
+        let id = ids.and_then(|(_, ids)| ids.get(position));
+        let cells = numbers.into_iter().chain(id.map(Cell::id));
+        file.write_all(sheet::line(cells).as_bytes())?;
     }
-    Ok(writer.flush()?)
+    file.flush()
 }
 
 /// Takes back every claim about who gains. The figures stay, as in a blocked report of `analyze`.

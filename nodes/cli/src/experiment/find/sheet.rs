@@ -2,7 +2,7 @@
 
 use featureops_proto::v1::ExperimentOutcome;
 use featureops_text::internal::outcome::result_text;
-use featureops_text::internal::sheet::{number, text};
+use featureops_text::internal::sheet::{Cell, Sheet};
 use prost_types::Timestamp;
 
 /// One row for each experiment, with the result that a list shows for it.
@@ -29,37 +29,35 @@ pub fn of_experiments(experiments: &[ExperimentOutcome]) -> String {
     ];
     let time = |moment: Option<Timestamp>| {
         let whole_second = moment.map(|moment| Timestamp { nanos: 0, ..moment });
-        whole_second
-            .map(|moment| moment.to_string())
-            .unwrap_or_default()
+        whole_second.map_or(Cell::Empty, |moment| Cell::id(moment.to_string()))
     };
 
-    let rows = experiments.iter().map(|outcome| {
+    let mut sheet = Sheet::new(header);
+    for outcome in experiments {
         let entry = outcome.entry.clone().unwrap_or_default();
         let effect = outcome.effect.as_ref();
         let interval = effect.and_then(|effect| effect.measured);
-        [
-            text(&entry.id),
-            text(&outcome.state().as_str_name().to_lowercase()),
-            text(&entry.source),
-            text(&entry.flag),
-            text(&entry.description),
-            text(&outcome.author),
+        sheet.push([
+            Cell::text(&entry.id),
+            Cell::text(outcome.state().as_str_name().to_lowercase()),
+            Cell::text(&entry.source),
+            Cell::text(&entry.flag),
+            Cell::text(&entry.description),
+            Cell::text(&outcome.author),
             time(outcome.start_time),
             time(entry.end_time),
-            number(entry.source.is_empty().then_some(outcome.users as f64)),
-            text(&result_text(outcome)),
-            text(effect.map_or("", |effect| &effect.variant)),
-            text(effect.map_or("", |effect| &effect.metric)),
-            number(effect.map(|effect| effect.lift)),
-            number(interval.map(|interval| interval.lower)),
-            number(interval.map(|interval| interval.upper)),
-            text(&entry.shipped_variant),
-            text(&entry.conclusion),
-            text(&entry.learned),
-        ]
-    });
+            Cell::number(entry.source.is_empty().then_some(outcome.users as f64)),
+            Cell::text(result_text(outcome)),
+            Cell::text(effect.map_or("", |effect| &effect.variant)),
+            Cell::text(effect.map_or("", |effect| &effect.metric)),
+            Cell::number(effect.map(|effect| effect.lift)),
+            Cell::number(interval.map(|interval| interval.lower)),
+            Cell::number(interval.map(|interval| interval.upper)),
+            Cell::text(&entry.shipped_variant),
+            Cell::text(&entry.conclusion),
+            Cell::text(&entry.learned),
+        ]);
+    }
 
-    let lines = std::iter::once(header.join(",")).chain(rows.map(|row| row.join(",")));
-    lines.map(|line| line + "\n").collect()
+    sheet.into_text()
 }
