@@ -19,6 +19,7 @@ pub mod message;
 mod names;
 pub mod obstacles;
 mod outcome;
+pub mod overall;
 mod phases;
 pub mod query;
 pub(crate) mod rescanned;

@@ -116,6 +116,7 @@ pub fn of(replica: &Replica, environment: &str, id: &str) -> Option<ExperimentSt
         hygiene: findings,
         experiment: Some(view.experiment),
         result: outcome.map(|outcome| outcome.found.result),
+        outcome: None,
     })
 }
 

@@ -5,89 +5,50 @@ use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::find_experiments_request::Order;
 use featureops_proto::v1::metric_condition::Direction;
 use featureops_proto::v1::{
-    Experiment, ExperimentFilter, ExperimentOutcome, ExperimentResult, FindExperimentsResponse,
-    MemoryEffect, MetricCondition, MetricResult, PhaseResult,
+    ExperimentFilter, ExperimentOutcome, ExperimentResult, FindExperimentsResponse, MemoryEffect,
+    MetricCondition, OverallOutcome,
 };
 
 use super::result::{lift_text, reading_text};
 use crate::format::plural;
-use crate::results::fallback;
 use crate::span::moment_text;
 
-/// Whether the result has a lift that can be trusted in one of these metrics.
-fn compares(result: &ExperimentResult, metrics: &[MetricResult]) -> bool {
-    let is_trusted = |variant: &str| {
-        let mut all = result.variants.iter();
-        all.any(|one| one.variant == variant && one.reading() != Reading::Blocked)
-    };
-    let mut cells = metrics.iter().flat_map(|metric| &metric.cells);
-    cells.any(|cell| cell.lift.is_some() && is_trusted(&cell.variant))
+/// The result of the phase that decides the experiment.
+#[must_use]
+pub fn deciding_result<'r>(
+    outcome: Option<&'r OverallOutcome>,
+    last: &'r ExperimentResult,
+) -> &'r ExperimentResult {
+    outcome
+        .filter(|outcome| outcome.earlier_decides)
+        .and_then(|outcome| outcome.earlier_result.as_ref())
+        .unwrap_or(last)
 }
 
-/// The phase that stands for an ended experiment whose `last` one compared nothing, as when one variant had all traffic.
-/// The memory takes its effects from the same phase.
+/// For a page about the last phase: what an earlier phase found, if that one decides the experiment.
 #[must_use]
-pub fn deciding_phase<'p>(
-    experiment: &Experiment,
+pub fn deciding_text(outcome: Option<&OverallOutcome>) -> Option<&str> {
+    outcome
+        .filter(|outcome| outcome.earlier_decides)
+        .map(|outcome| outcome.earlier_text.as_str())
+}
+
+/// The result to judge a ship by. If it is that of an earlier phase, its variants say which phase that is.
+#[must_use]
+pub fn shipping_result(
+    outcome: Option<&OverallOutcome>,
     last: &ExperimentResult,
-    earlier: &'p [PhaseResult],
-) -> Option<&'p PhaseResult> {
-    experiment.end_time.and(earlier_comparison(last, earlier))
-}
-
-/// The result to judge a ship by. A ship ends the experiment, so that is the result of the [`deciding_phase`], whose
-/// variants then say which phase it is. A last phase that is blocked stays, because that speaks against a ship.
-#[must_use]
-pub fn shipping_result(last: &ExperimentResult, earlier: &[PhaseResult]) -> ExperimentResult {
-    let mut variants = last.variants.iter();
-    let is_blocked = variants.any(|variant| variant.reading() == Reading::Blocked);
-    let (Some(phase), false) = (earlier_comparison(last, earlier), is_blocked) else {
+) -> ExperimentResult {
+    let Some(outcome) = outcome.filter(|outcome| outcome.earlier_decides_ship) else {
         return last.clone();
     };
 
-    let source = deciding_phase_text(phase);
-    let mut result = fallback::of_phase(phase).into_owned();
+    let mut result = outcome.earlier_result.as_ref().unwrap_or(last).clone();
     for variant in &mut result.variants {
-        variant.text = format!("{source} {}", variant.text).trim_end().to_owned();
+        let text = format!("{} {}", outcome.earlier_text, variant.text);
+        text.trim_end().clone_into(&mut variant.text);
     }
     result
-}
-
-/// The latest of the `earlier` phases that compared its variants, if the `last` one did not.
-#[must_use]
-pub fn earlier_comparison<'p>(
-    last: &ExperimentResult,
-    earlier: &'p [PhaseResult],
-) -> Option<&'p PhaseResult> {
-    if compares(last, &last.metrics) {
-        return None;
-    }
-    earlier.iter().rev().find(|phase| {
-        let result = fallback::of_phase(phase);
-        compares(&result, result.metrics.get(..1).unwrap_or_default())
-    })
-}
-
-/// An experiment's users. A ledger that was thinned holds fewer than a result from the event history counts.
-#[must_use]
-pub fn all_users(result: &ExperimentResult, in_ledger: u64) -> u64 {
-    in_ledger.max(result.enrolled_users)
-}
-
-#[must_use]
-pub fn phase_users(phase: &PhaseResult) -> u64 {
-    phase.arms.iter().map(|arm| arm.units).sum()
-}
-
-/// For a page about the last phase: what the [`deciding_phase`] found.
-#[must_use]
-pub fn deciding_phase_text(phase: &PhaseResult) -> String {
-    format!(
-        "The last phase has no comparison, so the experiment's result is that of phase {}, with {}: {}.",
-        phase.number,
-        plural(phase_users(phase), "user"),
-        reading_text(fallback::of_phase(phase).reading())
-    )
 }
 
 /// `purchase +4.2%`.
