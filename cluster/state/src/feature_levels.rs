@@ -218,10 +218,12 @@ impl State {
         })
     }
 
-    /// Whether the previous release's rules would let a command dilute a result, or serve a generated value unseen.
+    /// Whether the previous release's rules would let a command dilute a result, serve a generated value unseen, or give
+    /// everyone a winner that was shipped to an audience, once its rollout is cancelled.
     fn harms_before_raise(&self, command: &C) -> bool {
         match command {
             C::SetFlag(set) => set.flag.iter().any(|flag| self.takes_enrolled_users(flag)),
+            C::StartRollout(start) => start.flag.iter().any(|flag| self.drops_audience_rule(flag)),
             C::SubmitChange(submit) => submit
                 .record
                 .iter()

@@ -1,9 +1,10 @@
 //! The edits of a flag's targeting that the state machine shares with the nodes that prepare changes.
 
-use super::flag::off_variant;
+use super::flag::{is_audience_rule, off_variant};
+use crate::v1::condition::Operator;
 use crate::v1::edit_flag_request::Edit;
 use crate::v1::rule::Serve;
-use crate::v1::{Flag, Rule, ScheduleIntent};
+use crate::v1::{Condition, Flag, Rule, ScheduleIntent};
 
 /// Starts the id of a rule that an end left behind, so that it raised nobody's share.
 pub const KEPT_RULE_PREFIX: &str = "kept-";
@@ -88,6 +89,56 @@ pub fn pin_ramps(flag: &mut Flag) -> bool {
         }
     }
     true
+}
+
+/// The variant that a rule keeps for the users outside an experiment's audience. `None` for any other rule.
+///
+/// A ship to an audience makes the winner the default, and leaves that rule. Nobody wrote it, so it is no exclusion.
+#[must_use]
+pub fn outsiders_variant<'a>(flag: &Flag, rule: &'a Rule) -> Option<&'a str> {
+    let (Some(Serve::Variant(variant)), [only]) = (&rule.serve, rule.conditions.as_slice()) else {
+        return None;
+    };
+    let is_left = is_audience_rule(flag, &rule.id) && only.operator() == Operator::NotInSegment;
+    is_left.then_some(variant.as_str())
+}
+
+/// The flag with an ordinary rule for each shipped audience, and the earlier variant as its default. A release to everyone else
+/// starts from that. `flag` has its output fields, and no running experiment.
+#[must_use]
+pub fn with_winners_as_rules(mut flag: Flag) -> Flag {
+    let serves_off = off_variant(&flag).cloned().map(Serve::Variant);
+    let is_exclusion = |rule: &Rule| {
+        !rule.conditions.is_empty() && serves_off.is_some() && rule.serve == serves_off
+    };
+
+    for at in (0..flag.rules.len()).rev() {
+        let rule = flag.rules.get(at);
+        let Some(earlier) = rule.and_then(|rule| outsiders_variant(&flag, rule)) else {
+            continue;
+        };
+        let earlier = earlier.to_owned();
+        let outside = flag.rules.remove(at).conditions;
+        let inside = Vec::from_iter(outside.into_iter().map(|condition| Condition {
+            operator: Operator::InSegment.into(),
+            ..condition
+        }));
+
+        // If the default is the earlier variant again, a rule with it would exclude the audience.
+        if flag.default_variant() != earlier {
+            pin_ramps(&mut flag);
+            if let Some(winner) = flag.default_variant.replace(earlier) {
+                add_last_rule(&mut flag, &winner, 0);
+            }
+        }
+
+        // Only the audience has reached the later rules. An exclusion must also hold for the users who reach it from now on.
+        let later = flag.rules.iter_mut().skip(at);
+        for rule in later.filter(|rule| !is_exclusion(rule)) {
+            rule.conditions.extend_from_slice(&inside);
+        }
+    }
+    flag
 }
 
 pub fn edits(intent: &ScheduleIntent) -> impl Iterator<Item = &Edit> {

@@ -88,6 +88,15 @@ impl State {
             .collect()
     }
 
+    /// Whether a flag's new definition lacks one of its present audience rules.
+    pub(crate) fn drops_audience_rule(&self, new: &Flag) -> bool {
+        let id = key(part(&new.name, 1), part(&new.name, 3));
+        let is_dropped = |listed: &String| new.rules.iter().all(|rule| rule.id != *listed);
+        self.flags
+            .get(&id)
+            .is_some_and(|record| self.audience_rules(record).keys().any(is_dropped))
+    }
+
     /// The id of the rule that was added for an experiment's audience, whether or not the flag still has that rule.
     pub(crate) fn audience_rule_id(&self, record: &FlagRecord, experiment: u32) -> Option<String> {
         if self.is_below_current_level() {

@@ -7,7 +7,9 @@ use featureops_proto::internal::names;
 use featureops_proto::log::entry::Command as C;
 use featureops_proto::log::resolve_decision::Resolution;
 use featureops_proto::log::review_change::Verdict;
-use featureops_proto::log::{ChangeRecord, NoteRefusal, Refusal, entry};
+use featureops_proto::log::{
+    ChangeRecord, ExecuteSchedule, FlagRecord, NoteRefusal, Refusal, entry,
+};
 use featureops_proto::v1::{AuditRecord, ChangeRequest, FlagVersionRecord, principal, schedule};
 use featureops_proto::{Collection, ErrorCode, Name, timestamp};
 use prost::Message as _;
@@ -178,8 +180,11 @@ impl State {
             description: kept_reason(given),
             ..FlagVersionRecord::default()
         };
+        // A person's command may have made a version in the same entry, and has a reason of its own.
+        let author = (!self.is_below_current_level()).then_some(&ctx.principal);
         for flag in flags {
-            self.credit_versions(&key(part(&act.resource, 1), flag), ctx.position, &credit);
+            let flag = key(part(&act.resource, 1), flag);
+            self.credit_versions(&flag, ctx.position, author, &credit);
         }
     }
 
@@ -253,6 +258,43 @@ impl State {
         stored.value.request
     }
 
+    /// The context of the person whose request the command approves, or whose schedule it runs. `None` for any other command.
+    /// What follows from a write is in that person's name, as the write is.
+    pub(super) fn authors_context(
+        &self,
+        ctx: &Context,
+        command: &entry::Command,
+    ) -> Option<Context> {
+        if self.is_below_current_level() {
+            return None;
+        }
+        let principal = match command {
+            C::ReviewChange(review) if review.verdict() == Verdict::Approve => {
+                self.stored_request(&review.name)?.author?
+            }
+            C::ExecuteSchedule(execution) => {
+                let id = key(part(&execution.name, 1), part(&execution.name, 3));
+                self.schedules.get(&id)?.author.clone()?
+            }
+            _ => return None,
+        };
+        Some(Context {
+            principal,
+            ..ctx.clone()
+        })
+    }
+
+    /// The description of the first executed schedule whose flag others require. Its own flag has been given it already.
+    fn reason_for_dependents(&self, first: &ExecuteSchedule) -> Option<String> {
+        let mut executions = std::iter::once(first).chain(&first.together);
+        executions.find_map(|execution| {
+            let environment = part(&execution.name, 1);
+            let executed = self.schedule(environment, part(&execution.name, 3))?;
+            let is_required = !self.resting_on(environment, &executed.flag).is_empty();
+            is_required.then(|| kept_reason(&executed.description))
+        })
+    }
+
     /// Tells of everything that an accepted command has changed, whichever command it is.
     ///
     /// Its record names every flag that has a new version, and those versions get its reason. A schedule, a segment or a
@@ -285,6 +327,12 @@ impl State {
             }
             about.title = reason;
         }
+        if let C::ExecuteSchedule(execution) = command
+            && !self.is_below_current_level()
+            && let Some(reason) = self.reason_for_dependents(execution)
+        {
+            description = reason;
+        }
 
         let credit = FlagVersionRecord {
             description,
@@ -293,11 +341,12 @@ impl State {
         };
         for flag in self.flags_with_new_versions() {
             if credit != FlagVersionRecord::default() {
-                self.credit_versions(&flag, ctx.position, &credit);
+                self.credit_versions(&flag, ctx.position, None, &credit);
             }
             about.flags.insert(flag.1);
         }
-        self.tell_dependents(ctx, &credit.description, effects);
+        let author = self.authors_context(ctx, command);
+        self.tell_dependents(author.as_ref().unwrap_or(ctx), &credit.description, effects);
         if self.is_below_current_level() {
             self.restart_stages_behind_prerequisites(ctx);
         }
@@ -368,11 +417,17 @@ impl State {
 
     /// The flags of which the command in hand has made a version.
     pub(crate) fn flags_with_new_versions(&self) -> BTreeSet<Key> {
+        self.flags_with_higher(|record| record.flag_version)
+    }
+
+    /// The flags of which the command in hand has raised this version number.
+    pub(super) fn flags_with_higher(&self, version: fn(&FlagRecord) -> u64) -> BTreeSet<Key> {
         let changed = self.before.iter().filter_map(|before| {
             let Before::Flag(flag, earlier) = before else {
                 return None;
             };
-            let is_newer = self.flags.get(flag)?.flag_version > earlier.flag_version;
+            let present = self.flags.get(flag)?;
+            let is_newer = version(present) > version(earlier);
             is_newer.then(|| flag.clone())
         });
         changed.collect()

@@ -355,7 +355,8 @@ impl State {
         let result = self.dispatch(&ctx, &command.kind, effects);
         // An erased user has left every experiment, and nobody else's variant changes.
         if result.is_ok() && !matches!(command.kind, entry::Command::EraseUnit(_)) {
-            self.follow_audiences(&ctx, effects);
+            let author = self.authors_context(&ctx, &command.kind);
+            self.follow_audiences(author.as_ref().unwrap_or(&ctx), effects);
         }
         if result.is_ok() && !self.is_below_current_level() && may_change_holds(&command.kind) {
             self.run_clocks(effects);

@@ -69,7 +69,14 @@ impl State {
     ) {
         let using = self.flags_using_changed();
         let edited = self.flags_with_new_versions();
-        let is_told = |id: &Key| using.contains(id) || edited.contains(id);
+
+        // A new phase or a stopped ramp gives a flag a version too, which does not name the prerequisite.
+        let written = if self.is_below_current_level() {
+            edited.clone()
+        } else {
+            self.flags_with_higher(|record| record.definition_version)
+        };
+        let is_told = |id: &Key| using.contains(id) || written.contains(id);
 
         let mut by_environment = BTreeMap::<&str, Told>::new();
         for id in using.union(&edited) {

@@ -252,7 +252,7 @@ impl State {
             description: "An erasure removed a user's key".to_owned(),
             ..FlagVersionRecord::default()
         };
-        self.credit_versions(&flag, ctx.position, &credit);
+        self.credit_versions(&flag, ctx.position, None, &credit);
         effects.push(flag_changed(&flag));
     }
 

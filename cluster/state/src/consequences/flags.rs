@@ -173,7 +173,7 @@ fn guardrails(old: &FlagPicture, new: &FlagPicture) -> Vec<Kind> {
     let Some((before, after)) = old.guardrails.as_ref().zip(new.guardrails.as_ref()) else {
         return Vec::new();
     };
-    if !goes_on(old, new) || rollouts::is_undone(&new.record) {
+    if !goes_on(old, new) {
         return Vec::new();
     }
 

@@ -201,10 +201,19 @@ impl State {
             prometheus.is_some_and(|prometheus| !prometheus.url.is_empty())
         };
         let record_of = |metric: &str| self.metrics.get(&key(&id.0, metric)).cloned();
-        let rules: Vec<(GuardRule, Option<Arc<MetricRecord>>)> = self
+
+        // The plan may leave out the guardrails of an undone rollout, which act again once it is resumed.
+        let mut planned = self
             .guard_plan(&id.0, &id.1)
+            .map_or_else(Vec::new, |plan| plan.rules);
+        if let Some((rollout, _)) = self.active_rollout(id)
+            && rollout.undone.is_some()
+        {
+            self.add_rules(&id.0, rollout.guardrails.iter(), &mut planned);
+        }
+
+        let rules: Vec<(GuardRule, Option<Arc<MetricRecord>>)> = planned
             .into_iter()
-            .flat_map(|plan| plan.rules)
             .filter(|rule| !rule.hold_only && (rule.query.is_empty() || can_query()))
             .map(|rule| {
                 let denominator = record_of(&rule.per);

@@ -25,7 +25,7 @@ use std::sync::Arc;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::log::{ExperimentRecord, FlagHistoryRecord, FlagRecord, Refusal};
 use featureops_proto::v1::experiment::State as Phase;
-use featureops_proto::v1::{Allocation, Flag, FlagVersionRecord};
+use featureops_proto::v1::{Allocation, Flag, FlagVersionRecord, Principal};
 use featureops_proto::{Collection, ErrorCode, Name, timestamp, timestamp_if_set};
 use prost::Message as _;
 
@@ -411,10 +411,12 @@ fn shorten(history: &mut FlagHistoryRecord) {
 
 impl State {
     /// Adds the fields of `credit` to the flag's versions of this log position, unless they have a reason.
+    /// With an `author`, it leaves the versions that others have made.
     pub(crate) fn credit_versions(
         &mut self,
         flag: &Key,
         position: u64,
+        author: Option<&Principal>,
         credit: &FlagVersionRecord,
     ) {
         let Some(history) = self.histories.get_mut(flag).map(Arc::make_mut) else {
@@ -425,7 +427,8 @@ impl State {
         for bytes in history.versions.iter_mut().rev() {
             match FlagVersionRecord::decode(bytes.as_ref()) {
                 Ok(version) if version.position == position => {
-                    if version.description.is_empty() {
+                    let is_meant = author.is_none() || author == version.principal.as_ref();
+                    if is_meant && version.description.is_empty() {
                         *bytes = [bytes.as_ref(), credit.as_slice()].concat().into();
                     }
                 }
@@ -452,15 +455,6 @@ impl State {
             .and_then(|record| record.definition.clone());
         self.replace_newest_version(flag, &version);
         true
-    }
-
-    /// Gives the flag's newest version a reason.
-    pub(crate) fn describe_newest_version(&mut self, flag: &Key, description: &str) {
-        let newest = self.history(flag).newest_first().next();
-        if let Some(mut version) = newest {
-            description.clone_into(&mut version.description);
-            self.replace_newest_version(flag, &version);
-        }
     }
 
     fn replace_newest_version(&mut self, flag: &Key, version: &FlagVersionRecord) {

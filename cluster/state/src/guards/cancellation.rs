@@ -2,8 +2,10 @@
 //!
 //! Edits that others have made meanwhile stay. A cancellation needs no approval, so it never gives the audience more than it had.
 
-use featureops_proto::internal::flag::{copy, fixed_variant};
-use featureops_proto::internal::targeting::{KEPT_RULE_PREFIX, highest_rule_number, new_rule_id};
+use featureops_proto::internal::flag::{copy, fixed_variant, keep_clocks};
+use featureops_proto::internal::targeting::{
+    KEPT_RULE_PREFIX, highest_rule_number, new_rule_id, with_winners_as_rules,
+};
 use featureops_proto::log::Refusal;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Flag, Rollout, Rule};
@@ -18,14 +20,12 @@ use crate::state::{Key, key};
 
 /// The fields besides the rules that a start can change, and that the rollout therefore stores.
 const SWITCH_FIELDS: [&str; 2] = ["disabled", "disabled_serves_safe"];
+const TARGETING_FIELDS: [&str; 2] = ["rules", "default_variant"];
 
 /// What a rollout stores of its flag at the start.
 pub(crate) fn stored_for_cancelling(flag: &Flag) -> Flag {
     let mut before = Flag::default();
-    for path in SWITCH_FIELDS
-        .into_iter()
-        .chain(["rules", "default_variant"])
-    {
+    for path in SWITCH_FIELDS.into_iter().chain(TARGETING_FIELDS) {
         copy(&mut before, flag, path);
     }
     before
@@ -72,7 +72,7 @@ impl Cancellation<'_> {
         }
         let control = &self.rollout.control;
         let mut present = self.others.clone();
-        featureops_proto::internal::flag::keep_clocks(&mut present, self.before);
+        keep_clocks(&mut present, self.before);
         let has_new_release = present
             .rules
             .iter()
@@ -234,8 +234,76 @@ impl State {
             return taken_back(flag, rollout);
         }
 
+        let stored = rollout.before.as_ref();
+        let Some(shipped) = stored else {
+            return self.back_to(key, flag, rollout, None);
+        };
+        let Some(rewritten) = self.rewritten_ship(key, flag, shipped) else {
+            return self.back_to(key, flag, rollout, stored);
+        };
+
+        // The ship's rule and default come back only together, and only if nobody has built on their other form.
+        let mut after = self.back_to(key, flag, rollout, Some(&rewritten))?;
+        let mut present = after.clone();
+        keep_clocks(&mut present, &rewritten);
+        let is_unedited = present.rules == rewritten.rules
+            && present.default_variant == rewritten.default_variant;
+        let opens_prerequisites =
+            !flag.prerequisites.is_empty() && shipped.default_variant != rewritten.default_variant;
+        let can_return = |rule: &Rule| self.can_evaluate_rule(&key.0, flag, rule);
+        if is_unedited && !opens_prerequisites && shipped.rules.iter().all(can_return) {
+            for path in TARGETING_FIELDS {
+                copy(&mut after, shipped, path);
+            }
+        }
+        Ok(after)
+    }
+
+    /// What a rollout has stored of its flag, in the form from which its start went on after a ship to an audience.
+    /// `None` if the flag has lost no rule of such a ship.
+    fn rewritten_ship(&self, key: &Key, flag: &Flag, stored: &Flag) -> Option<Flag> {
+        if self.is_below_current_level() {
+            return None;
+        }
+        let has_rule =
+            |definition: &Flag, id: &str| definition.rules.iter().any(|rule| rule.id == id);
+        let mut audience_rules = self.flags.get(key)?.audience_rules.clone();
+        audience_rules.retain(|id, _| has_rule(stored, id) && !has_rule(flag, id));
+        if audience_rules.is_empty() {
+            return None;
+        }
+
+        let mut shipped = Flag {
+            audience_rules,
+            ..flag.clone()
+        };
+        for path in SWITCH_FIELDS.into_iter().chain(TARGETING_FIELDS) {
+            copy(&mut shipped, stored, path);
+        }
+        let mut rewritten = with_winners_as_rules(shipped);
+
+        // The start has given the winner's rule a number that the flag had never used.
+        for rule in &mut rewritten.rules {
+            let mut present = flag.rules.iter();
+            if !has_rule(stored, &rule.id)
+                && let Some(written) = present.find(|other| other.conditions == rule.conditions)
+            {
+                rule.id.clone_from(&written.id);
+            }
+        }
+        Some(rewritten)
+    }
+
+    /// The cancellation of a rollout that started from the targeting in `before`.
+    fn back_to(
+        &self,
+        key: &Key,
+        flag: &Flag,
+        rollout: &Rollout,
+        before: Option<&Flag>,
+    ) -> Result<Flag, Refusal> {
         let place = flag.rules.iter().position(|rule| rule.id == rollout.rule);
-        if let (Some(place), Some(before)) = (place, &rollout.before) {
+        if let (Some(place), Some(before)) = (place, before) {
             let mut others = flag.clone();
             others.rules.remove(place);
             let cancellation = Cancellation {

@@ -396,7 +396,6 @@ impl State {
         if let Some(record) = self.flag_mut(flag) {
             record.definition_version = definition_version;
         }
-        self.describe_newest_version(flag, detail);
 
         self.record(
             &ctx,

@@ -3,7 +3,9 @@
 use crate::refusal::Hinted as _;
 use featureops_evaluation::{as_float, lint};
 use featureops_proto::internal::flag::{fixed_variant, off_variant, on_variant};
-use featureops_proto::internal::targeting::new_rule_id;
+use featureops_proto::internal::targeting::{
+    new_rule_id, outsiders_variant, with_winners_as_rules,
+};
 use featureops_proto::log::Draws;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::{Audience, Edit, Exception, Share};
@@ -16,7 +18,6 @@ use tonic::Status;
 
 use super::drawing;
 use super::share::{ALL, Target, is_partial, names_users, parts, same_conditions, serves};
-use super::shipped::{outsiders_variant, with_winners_as_rules};
 use crate::refusal;
 
 pub fn refuse<T>(message: String) -> Result<T, Status> {

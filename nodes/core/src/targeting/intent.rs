@@ -1,7 +1,7 @@
 //! What a schedule is meant to achieve: how that is stored, taken back and named.
 
 use featureops_proto::internal::flag::copy;
-use featureops_proto::internal::targeting::{edits, is_active};
+use featureops_proto::internal::targeting::{edits, is_active, with_winners_as_rules};
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::{EditFlagRequest, Flag, Schedule, ScheduleIntent};
 use featureops_text::words;
@@ -70,7 +70,7 @@ pub(super) fn return_to(end: &mut ScheduleIntent, flag: &Flag) {
         |edit: &Edit| matches!(edit, Edit::TurnOn(share) if share.conditions.is_empty());
     let mut earlier = flag.clone();
     if edits(end).any(is_for_everyone) {
-        earlier = super::shipped::with_winners_as_rules(earlier);
+        earlier = with_winners_as_rules(earlier);
     }
     end.before = Some(with_targeting(Flag::default(), &earlier));
     end.gives_back = applied(end, flag)

@@ -9,5 +9,4 @@ pub mod exclusion;
 pub mod intent;
 mod partial_end;
 pub mod share;
-pub mod shipped;
 pub mod timeline;

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use featureops_evaluation::lint::{self, contradiction, covers};
-use featureops_proto::internal::targeting::{KEPT_RULE_PREFIX, new_rule_id, serve_rest};
+use featureops_proto::internal::targeting::{
+    KEPT_RULE_PREFIX, new_rule_id, outsiders_variant, serve_rest,
+};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Condition, Flag, Rule, Split, WeightedVariant};
 use featureops_state::guards;
 use featureops_text::format::value_text;
-
-use super::shipped::outsiders_variant;
 
 pub const ALL: u32 = 10_000;
 

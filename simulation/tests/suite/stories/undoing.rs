@@ -531,6 +531,57 @@ fn a_release_after_a_ship_to_an_audience_reaches_the_others() {
 }
 
 #[test]
+fn a_cancelled_rollout_after_a_ship_to_an_audience_returns_to_that_audience() {
+    const ITALY: &str = r#"--for 'country = "IT"'"#;
+    for (preparation, audience) in [
+        ("flag get f", ""),
+        ("flag get f", ITALY),
+        ("flag set f --update --prerequisite gate=on", ""),
+        ("flag off f", ""),
+    ] {
+        with_ship_to_spain(|_, operator| {
+            operator.run("flag create gate");
+            operator.run("flag on gate");
+            operator.run(preparation);
+            let targeting = || {
+                let flag = operator.json("flag get f");
+                ["rules", "defaultVariant", "disabled"].map(|field| flag[field].clone())
+            };
+            let shipped = targeting();
+
+            operator.run(&format!(
+                "--yes rollout start f {audience} --by-time --stages 30,100"
+            ));
+            operator.run("rollout cancel f");
+            assert_eq!(targeting(), shipped, "{preparation} {audience}");
+        });
+    }
+}
+
+#[test]
+fn a_cancelled_rollout_after_a_ship_to_an_audience_keeps_an_edit_and_reaches_no_others() {
+    with_ship_to_spain(|_, operator| {
+        operator.run("flag create gate");
+        operator.run("flag on gate");
+        operator.run("flag set f --update --prerequisite gate=on");
+        operator.run("rollout start f --by-time --stages 30,100");
+        operator.run(&format!("flag off f --for {TEAM}"));
+
+        operator.run("rollout cancel f");
+        assert_eq!(by_country(operator), [40, 0]);
+    });
+}
+
+#[test]
+fn a_release_does_not_exclude_an_audience_whose_winner_was_taken_back() {
+    with_ship_to_spain(|_, operator| {
+        operator.run("flag set f --update --default off");
+        operator.run("flag on f");
+        assert_eq!(by_country(operator), [60, 60]);
+    });
+}
+
+#[test]
 fn a_timed_release_after_a_ship_to_an_audience_returns_to_that_audience() {
     with_ship_to_spain(|story, operator| {
         for release in [r#"--for 'country = "IT"'"#, "--share 100%"] {

@@ -57,3 +57,10 @@ fn random_sequences_keep_the_promises() {
     }
     report.finish("steps", "matrix::random_sequences");
 }
+
+#[test]
+fn chosen_sequences_keep_the_promises() {
+    let report = Report::default();
+    sequences::play_chosen(&report);
+    report.finish("steps", "matrix::chosen_sequences");
+}

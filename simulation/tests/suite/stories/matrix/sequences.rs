@@ -8,9 +8,9 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::checks;
 use super::crowd::Users;
 use super::doors::Door;
-use super::operations::{OPERATIONS, Operation};
+use super::operations::{self, OPERATIONS, Operation};
 use super::report::Report;
-use super::situations::SITUATIONS;
+use super::situations::{self, SITUATIONS, Situation};
 use super::step::{self, Step, Then};
 use super::view::View;
 use super::world::{Actor, World};
@@ -25,6 +25,55 @@ const LEFT_OUT: [&str; 7] = [
     "create",
     "delete-segment",
     "on-with-another",
+];
+
+/// An operation's name, its door, and what follows it.
+type NamedStep = (&'static str, Door, Then);
+
+/// Situations with steps that chance seldom draws.
+const CHOSEN: [(&str, &[NamedStep]); 5] = [
+    (
+        "experiment-in-germany",
+        &[
+            ("ship", Door::Command, Then::Nothing),
+            ("rollout", Door::Command, Then::Undo),
+            ("rollout-in-germany", Door::Command, Then::Undo),
+            ("on", Door::Command, Then::Undo),
+            ("on-for-pros", Door::Command, Then::Nothing),
+            ("share-25", Door::LaterChange, Then::Nothing),
+            ("german-share-25", Door::Command, Then::Nothing),
+        ],
+    ),
+    (
+        "experiment-in-germany",
+        &[
+            ("test-audience", Door::Request, Then::Nothing),
+            ("ship", Door::Command, Then::Nothing),
+            ("share-70", Door::Command, Then::Nothing),
+        ],
+    ),
+    (
+        "experiment-beside-rules",
+        &[
+            ("gate-off", Door::Command, Then::Nothing),
+            ("gate-on", Door::LaterChange, Then::Nothing),
+            ("kill", Door::Command, Then::Nothing),
+        ],
+    ),
+    (
+        "rollout",
+        &[
+            ("alarm", Door::Command, Then::Nothing),
+            ("limit-protection", Door::Command, Then::Nothing),
+        ],
+    ),
+    (
+        "restored",
+        &[
+            ("cancel-rollout", Door::Command, Then::Nothing),
+            ("schedule", Door::Command, Then::Nothing),
+        ],
+    ),
 ];
 
 fn weight(operation: &Operation) -> u32 {
@@ -74,16 +123,18 @@ fn draw(rng: &mut StdRng, view: &View) -> Step {
 }
 
 /// Ends at the first step that fails, because the state is then no longer one that the product allows.
-pub fn play(seed: u64, report: &Report) {
-    let mut rng = StdRng::seed_from_u64(seed);
-    let situation = SITUATIONS.choose(&mut rng).unwrap();
-    let replay = format!("FEATUREOPS_SEED={seed} FEATUREOPS_STORIES=1");
-    report.catching(&replay, || {
+fn play_steps(
+    situation: &'static Situation,
+    replay: &str,
+    report: &Report,
+    mut next_step: impl FnMut(&View) -> Option<Step> + Send,
+) {
+    report.catching(replay, || {
         Story::play(super::cells::SEED, |story| {
             let world = World::prepare(story, situation, Actor::Author);
             let mut view = world.view();
-            for _ in 0..STEPS {
-                let record = step::play(&world, draw(&mut rng, &view), view, None);
+            while let Some(next) = next_step(&view) {
+                let record = step::play(&world, next, view, None);
                 let findings = checks::findings(&record);
                 let has_failed = !findings.is_empty();
                 if has_failed {
@@ -93,12 +144,7 @@ pub fn play(seed: u64, report: &Report) {
                     println!("The answer: {:.2000}", record.answer.text);
                     println!("The latest decision: {:.600}", format!("{decision:?}"));
                 }
-                report.add(
-                    &replay,
-                    &world.transcript(),
-                    findings,
-                    record.answer.is_done,
-                );
+                report.add(replay, &world.transcript(), findings, record.answer.is_done);
                 if has_failed {
                     return;
                 }
@@ -106,4 +152,28 @@ pub fn play(seed: u64, report: &Report) {
             }
         });
     });
+}
+
+pub fn play(seed: u64, report: &Report) {
+    let mut rng = StdRng::seed_from_u64(seed);
+    let situation = SITUATIONS.choose(&mut rng).unwrap();
+    let replay = format!("FEATUREOPS_SEED={seed} FEATUREOPS_STORIES=1");
+    let mut numbers = 0..STEPS;
+    play_steps(situation, &replay, report, |view| {
+        numbers.next().map(|_| draw(&mut rng, view))
+    });
+}
+
+pub fn play_chosen(report: &Report) {
+    for (situation, steps) in CHOSEN {
+        let mut remaining = steps.iter();
+        play_steps(situations::named(situation), "", report, |_| {
+            let &(name, door, then) = remaining.next()?;
+            Some(Step {
+                operation: operations::named(name),
+                door,
+                then,
+            })
+        });
+    }
 }

@@ -432,7 +432,8 @@ pub fn play(world: &World<'_>, step: Step, view: View, sabotage: Option<&str>) -
     }
     let mut after = world.view();
     let mut request = None;
-    if !is_author && withdraw_requests(world, &before, &mut after) {
+    // At that door, an agent acts for the author.
+    if (!is_author || door == Door::Mcp) && withdraw_requests(world, &before, &mut after) {
         answer.is_done = false;
     } else if world.actor == Actor::Alone
         && door == Door::Command

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::{Context, evaluate};
 use featureops_proto::internal::{ListRpc, flag::definition};
+use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{self, EvaluationError, Reason};
 use featureops_simulation::story::{Person, Story};
@@ -15,7 +16,7 @@ use featureops_text::format::key_of;
 use featureops_text::rule::{describe_clause, describe_rule_in_percent};
 use serde_json::Value;
 
-use super::crowd::CROWD;
+use super::crowd::{CROWD, User};
 
 pub const PRODUCTION: &str = "environments/production";
 const STAGING: &str = "environments/staging";
@@ -280,12 +281,31 @@ impl View {
         (split.variants.len() == 2).then_some(on.weight_basis_points)
     }
 
-    pub fn clauses_of_beta(&self) -> Vec<String> {
-        let beta = self
+    /// Whether the rule gives the user this variant, because one segment has the user's country, or lacks it.
+    pub fn serves_by_segment(&self, rule: &v1::Rule, user: &User, variant: &str) -> bool {
+        let [only] = rule.conditions.as_slice() else {
+            return false;
+        };
+        let country = format!("country = \"{}\"", user.country);
+        let keys = self.segments.iter().map(|segment| key_of(&segment.name));
+        let is_member = keys
+            .filter(|key| only.values.contains(&prost_types::Value::from(*key)))
+            .any(|key| self.clauses_of(key).contains(&country));
+        let wanted = if is_member {
+            Operator::InSegment
+        } else {
+            Operator::NotInSegment
+        };
+        only.operator() == wanted && rule.serve == Some(Serve::Variant(variant.to_owned()))
+    }
+
+    pub fn clauses_of(&self, key: &str) -> Vec<String> {
+        let named = self
             .segments
             .iter()
-            .filter(|segment| key_of(&segment.name) == "beta");
-        beta.flat_map(|segment| &segment.clauses)
+            .filter(|segment| key_of(&segment.name) == key);
+        named
+            .flat_map(|segment| &segment.clauses)
             .map(|clause| describe_clause(&clause.conditions))
             .collect()
     }

@@ -118,6 +118,28 @@ fn disarming_a_rollouts_guardrails_is_named() {
 }
 
 #[test]
+fn disarming_the_guardrails_of_an_undone_rollout_is_named() {
+    play(|operator| {
+        operator.run(TIMEOUT_METRIC);
+        operator.run("metric set crash --kind proportion --direction lower");
+        start_rollout(operator, "cart", "--guardrail timeout");
+        operator.run("guardrail set cart --metric crash");
+        let warnings = operator.warnings("alarm cart --source pager --reason Slow");
+        assert_says(&warnings, "a guardrail has undone it");
+        assert!(!warnings.contains("timeout"), "{warnings}");
+
+        let turn = "metric set timeout --update --direction higher";
+        assert_asks(
+            operator,
+            turn,
+            &["changes what its guardrail on timeout measures"],
+        );
+        let observe = "autonomy set cart --protection observe";
+        assert_asks(operator, observe, &["cannot roll it back by themselves"]);
+    });
+}
+
+#[test]
 fn redefining_the_metric_of_a_guardrail_is_named() {
     play(|operator| {
         let metric = "metric set latency --kind mean --direction";

@@ -1,6 +1,6 @@
 //! Every change reaches the history, the audit log and the webhooks of each flag that it touches.
 
-use featureops_simulation::story::{MINUTE, Story};
+use featureops_simulation::story::{MINUTE, SECOND, Story};
 use prost_types::Timestamp;
 use serde_json::{Value, json};
 
@@ -499,5 +499,77 @@ fn a_campaigns_stop_names_the_person_and_its_change_of_autonomy_hides_no_other_c
 
         assert_says(&versions.summary(0), "(stop, version");
         assert_says(&chat.summary(0), "(by ben)");
+    });
+}
+
+/// The author and the reason of the flag's newest version of this kind.
+fn credit(operator: &Caller<'_>, flag: &str, change: &str) -> [String; 2] {
+    let history = operator.json(&format!("flag history {flag}"));
+    let mut versions = items(&history["versions"]).iter();
+    let version = versions.find(|version| version["change"] == change);
+    let version = version.unwrap_or_else(|| panic!("no '{change}' in {history}"));
+    [&version["principal"]["id"], &version["description"]]
+        .map(|field| field.as_str().unwrap_or_default().to_owned())
+}
+
+#[test]
+fn a_write_that_stops_or_starts_a_ramp_keeps_its_reason() {
+    play(|operator| {
+        create_flags(operator);
+        operator.run(r#"flag set cart --update --rule 'always -> ramp on from 0% at "2015-01-01T00:00:00Z" to 100% at "2075-01-01T00:00:00Z"'"#);
+
+        operator.run("trip cart --reason Errors --principal human:ann");
+        assert_eq!(credit(operator, "cart", "trip"), ["ann", "Errors"]);
+        assert_eq!(
+            credit(operator, "cart", "set"),
+            ["clock", "its ramp waits for the flag to be resumed"]
+        );
+
+        operator.run("resume cart --reason Fixed --principal human:ben");
+        assert_eq!(credit(operator, "cart", "resume"), ["ben", "Fixed"]);
+    });
+}
+
+#[test]
+fn a_new_phase_is_told_in_the_name_of_whoever_requested_or_scheduled_its_cause() {
+    play(|operator| {
+        create_flags(operator);
+        operator.run_all(&[
+            "metric set orders --event order",
+            "flag on search",
+            "flag set cart --update --prerequisite search=on",
+            "experiment run cart --metric orders",
+        ]);
+        let end_phase = || {
+            let visit = json!({"context": {"targetingKey": "user-1"}});
+            operator.post("/ofrep/v1/evaluate/flags/cart", &visit);
+            operator.story.wait(5 * SECOND);
+            operator.run("flag off search");
+        };
+        let assert_told = |author: &str, reason: &str| {
+            let [by, description] = credit(operator, "cart", "recount users");
+            assert_eq!(by, author);
+            assert_says(&description, reason);
+
+            let told = operator.json("audit list --flag cart --action flag.change_prerequisite");
+            let record = &told["records"][0];
+            assert_eq!(record["principal"]["id"], author);
+            assert_says(text(&record["detail"]), reason);
+        };
+        let release = "-- flag on search --share 100%";
+
+        end_phase();
+        operator.run(&format!(
+            "change submit --id back --request-approval --reason Repaired --principal human:ann {release}"
+        ));
+        operator.run("change approve back --principal human:ben");
+        assert_told("ann", "Repaired");
+
+        end_phase();
+        operator.run(&format!(
+            "change submit --at +1m --reason Maintained --principal human:cem {release}"
+        ));
+        operator.await_schedules();
+        assert_told("cem", "Maintained");
     });
 }

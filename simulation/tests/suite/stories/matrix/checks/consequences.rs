@@ -1,6 +1,7 @@
 //! A write names what it disturbs, and one that disturbs nothing shows no warning.
 
 use featureops_proto::v1;
+use featureops_state::traffic::Hold;
 
 use super::{Finding, finding};
 use crate::stories::matrix::crowd::{CROWD, Users};
@@ -190,7 +191,9 @@ impl Disturbances {
                 .count()
         };
         if frozen(after) > frozen(before) {
-            let words: &[&str] = if before.is_frozen() {
+            let words: &[&str] = if after.holds.contains(&Hold::Restore) {
+                &["backup", "freeze", "will fail"]
+            } else if before.is_frozen() {
                 &["freeze", "will fail"]
             } else {
                 words_for(Subject::Schedule)

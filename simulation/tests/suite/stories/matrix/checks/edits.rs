@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::lint;
 use featureops_proto::v1::rule::Serve;
-use featureops_proto::v1::{EvaluationError, Flag, Reason, flag_status};
+use featureops_proto::v1::{EvaluationError, Flag, Reason, Rule, flag_status};
 use featureops_text::format::key_of;
 
 use super::exceptions::is_redrawn;
@@ -57,13 +57,26 @@ pub fn changed(before: &View, after: &View, may_change: impl Fn(&str) -> bool) -
         .collect()
 }
 
-/// Whether the operation releases `cart` after a ship to Germany. The rule that the ship has left excludes nobody.
+fn starts_rollout(record: &Record) -> bool {
+    record.step.operation.command.starts_with("rollout start ")
+}
+
+/// Whether the operation releases `cart` after a ship to an audience. The rule that the ship has left excludes nobody.
+/// A file names no release, and has that rule wherever its author leaves it.
 fn releases_after_ship(record: &Record) -> bool {
     let cart = record.before.cart();
-    let command = record.step.operation.command;
+    let operation = record.step.operation;
+    let gives_share = operation.share.is_some() && operation.command.starts_with("flag on ");
     !cart.audience_rules.is_empty()
         && cart.allocation.is_none()
-        && (command.starts_with("flag on ") || command.starts_with("rollout start "))
+        && (gives_share || starts_rollout(record))
+        && !matches!(record.step.door, Door::Apply | Door::FirstApply)
+}
+
+/// Whether such a release replaces the ship's rule with one that gives the audience the winner.
+fn rewrites_ship(record: &Record) -> bool {
+    releases_after_ship(record)
+        && (record.step.operation.users == Users::EveryoneElse || starts_rollout(record))
 }
 
 /// Whether an override or another audience's rule keeps a user of the operation's audience out of its reach.
@@ -84,7 +97,13 @@ fn is_kept(record: &Record, user: &User) -> bool {
         && before.cart().targeting.is_empty();
     let audiences = [Users::Country(user.country), Users::Plan(user.plan)];
     let has_rule = |audience: &Users| before.rule(&audience.conditions().unwrap()).is_some();
-    if releases_after_ship(record) && user.country != "DE" && !audiences.iter().any(has_rule) {
+    let keeps_outside = |rule: &Rule| {
+        before.cart().audience_rules.contains_key(&rule.id)
+            && before.serves_by_segment(rule, user, old.variant)
+    };
+    let is_outsider =
+        before.cart().rules.iter().any(keeps_outside) && !audiences.iter().any(has_rule);
+    if is_outsider && releases_after_ship(record) {
         return false;
     }
     let has_share = audiences
@@ -182,11 +201,12 @@ pub fn other_fields(record: &Record) -> Vec<Finding> {
         let is_returned = has_campaign_stopped && path == "flags/cart/autonomy/growth";
         let follows_default = default_stand_in(record)
             .is_some_and(|audience| path == format!("flags/cart/rules/{audience}"));
-        let is_of_ship = path == "flags/cart/defaultVariant"
+        // Behind a prerequisite, a rule for everyone has the winner in place of the default.
+        let is_of_ship = ["flags/cart/defaultVariant", "flags/cart/rules/always"].contains(&path)
             || path.starts_with("flags/cart/rules/") && path.contains("country-de");
-        let rewrites_ship = is_of_ship && releases_after_ship(record);
+        let is_rewritten = is_of_ship && rewrites_ship(record);
         is_done_for(record, path)
-            && (operation.names_field(path) || is_returned || follows_default || rewrites_ship)
+            && (operation.names_field(path) || is_returned || follows_default || is_rewritten)
     })
 }
 
@@ -289,11 +309,13 @@ pub fn effect(record: &Record) -> Vec<Finding> {
             && !stays_off
             && after.cart().prerequisites.is_empty()
             && after.cart().held_variants.is_empty();
-        let is_kept = is_kept(record, &CROWD[group.users.end - 1]) && operation.users != Users::All;
-        // A rule for a part of the audience comes before the audience's share.
-        let has_narrower_rule = is_near(new, 1.0)
-            && stated < 1.0
-            && after.cart().rules.iter().any(|rule| rule.id == "germans");
+        let user = &CROWD[group.users.end - 1];
+        let is_kept = is_kept(record, user) && operation.users != Users::All;
+        // A rule for a part of the audience, or for a segment that has it, comes before the audience's share.
+        let comes_first =
+            |rule: &Rule| rule.id == "germans" || after.serves_by_segment(rule, user, "on");
+        let has_narrower_rule =
+            is_near(new, 1.0) && stated < 1.0 && after.cart().rules.iter().any(comes_first);
         // A flag that was off keeps its exclusions.
         let last = after.users()[group.users.end - 1];
         let is_excluded = !before.is_serving()
@@ -305,7 +327,8 @@ pub fn effect(record: &Record) -> Vec<Finding> {
                 .is_some_and(|conditions| after.excludes(&conditions));
         let is_kept = is_kept
             || is_excluded
-            || (has_narrower_rule && operation.users == Users::Country("DE"));
+            || (has_narrower_rule
+                && (operation.users == Users::Country("DE") || rewrites_ship(record)));
         let is_named_safe = stays_off && after.cart().safe_variant() == "on";
         let is_too_high =
             new > old && new > stated && !is_named_safe && !(has_narrower_rule && is_kept);

@@ -294,6 +294,8 @@ fn value_of(placeholder: &str, view: &View) -> Option<String> {
         "version" => decision_in(Status::Applied)
             .is_none()
             .then(|| cart.flag_version.to_string())?,
+        // Behind an audience's rule, the last split is not the share of everyone.
+        "share" if !cart.audience_rules.is_empty() => return None,
         "share" => share_options(view, "")?,
         "german-share" => share_options(view, GERMANY)?,
         "rules" => {
@@ -308,7 +310,7 @@ fn value_of(placeholder: &str, view: &View) -> Option<String> {
             };
             repeated("--prerequisite", cart.prerequisites.iter().map(typed))
         }
-        "clauses" => repeated("--clause", view.clauses_of_beta().into_iter()),
+        "clauses" => repeated("--clause", view.clauses_of("beta").into_iter()),
         // Valid as a text and as a number.
         "value" => (cart.r#type() != ValueType::Boolean)
             .then_some("7")?
