@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::{Action, Catalog, Condition, Intent, KnownFlag, Parser, corpus};
 
 pub fn parser() -> Parser {
-    Parser::new(corpus::catalog().unwrap()).with_zones(featureops_text::internal::zone::meanings)
+    Parser::new(corpus::catalog().unwrap()).with_zones(featureops_values::zone::meanings)
 }
 
 fn changes(parser: &Parser, text: &str) -> bool {

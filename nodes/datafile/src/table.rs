@@ -5,6 +5,7 @@ use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::JoinHandle;
 
 use featureops_text::nearest::nearest;
+use featureops_values::time::{any_time, event_time};
 use prost_types::Timestamp;
 use serde_json::Value;
 
@@ -318,13 +319,13 @@ impl<'a> Row<'a> {
     /// A date or time. Without a time zone it is UTC.
     pub fn time(&self, column: usize) -> Result<Option<Timestamp>, String> {
         self.text(column)
-            .map(|text| values::time(text).map_err(|reason| self.invalid(column, reason)))
+            .map(|text| any_time(text).map_err(|reason| self.invalid(column, reason)))
             .transpose()
     }
 
     /// The time of an event, which may also be a spreadsheet's serial date. Without a time zone it is UTC.
     pub fn event_time(&self, column: usize) -> Result<Option<Timestamp>, String> {
-        let parse = |text| values::event_time(text).map_err(|reason| self.invalid(column, reason));
+        let parse = |text| event_time(text).map_err(|reason| self.invalid(column, reason));
         self.text(column).map(parse).transpose()
     }
 

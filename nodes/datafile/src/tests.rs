@@ -2,7 +2,7 @@
 
 use std::io::Write as _;
 
-use crate::{Options, Table, values};
+use crate::{Options, Table};
 
 fn expecting(names: &[&str]) -> Options {
     Options {
@@ -301,40 +301,6 @@ fn a_possible_thousands_separator_is_never_read_silently() {
             "{found:?} {note}"
         );
     }
-}
-
-#[test]
-fn time_formats() {
-    for text in [
-        "2024-05-16 07:08:00.000 UTC",
-        "2024-05-16 09:08:00+02",
-        "2024-05-16 09:08:00 +0200",
-        "2024-05-16 07:08",
-        "2024/05/16 07:08:00",
-        "16.05.2024 07:08",
-        "5/16/2024 7:08 AM",
-        "Thu, 16 May 2024 07:08:00 GMT",
-        "1715843280",
-        "1715843280000",
-        "1715843280000000",
-        "1715843280000000000",
-    ] {
-        assert_eq!(
-            values::time(text).map(|time| time.seconds),
-            Ok(1_715_843_280),
-            "{text}"
-        );
-    }
-
-    assert!(
-        values::time("01/02/2024")
-            .unwrap_err()
-            .contains("ambiguous")
-    );
-
-    assert!(values::time("2024-05-16 07:08:00 XYZ").is_err());
-    let in_berlin = values::time("2024-05-16 09:08:00 Europe/Berlin");
-    assert_eq!(in_berlin.map(|time| time.seconds), Ok(1_715_843_280));
 }
 
 #[test]

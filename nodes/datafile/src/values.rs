@@ -1,10 +1,9 @@
-//! The spellings of missing values, booleans and times.
+//! The spellings of missing values and booleans, and the zone of a file's times.
 
 use std::sync::{Arc, OnceLock};
 
-use featureops_text::internal::zone;
-use featureops_text::span::parse_moment;
-use jiff::civil::{Date, DateTime};
+use featureops_values::time::{NOT_A_TIME, any_time, event_time, has_zone, with_year_first};
+use featureops_values::zone;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use prost_types::Timestamp;
 
@@ -53,96 +52,6 @@ pub fn boolean(text: &str) -> Option<bool> {
     featureops_evaluation::yes_or_no::of_text(text.trim_ascii())
 }
 
-const NOT_A_TIME: &str = "is not a time; write RFC 3339 (2026-03-01T12:00:00Z) or Unix time";
-const SKIPPED: &str = "does not exist in its zone, because the clocks go forward then";
-const REPEATED: &str =
-    "occurs twice in its zone, because the clocks go back then; write an offset such as UTC-4";
-
-/// Parses a date, a time or Unix time. Without a time zone it is UTC.
-pub fn time(text: &str) -> Result<Timestamp, &'static str> {
-    let text = text.trim();
-    let convert = |time: jiff::Timestamp| Timestamp {
-        seconds: time.as_second(),
-        nanos: time.subsec_nanosecond(),
-    };
-
-    // Unix time passed 1e14 microseconds and 1e17 nanoseconds in 1973.
-    if let Some(number) = text
-        .parse::<f64>()
-        .ok()
-        .filter(|number| (1e14..9e18).contains(number))
-    {
-        let ticks = text.parse().unwrap_or(number as i64);
-        let rate = if number >= 1e17 {
-            1_000_000_000
-        } else {
-            1_000_000
-        };
-
-        return Ok(Timestamp {
-            seconds: ticks / rate,
-            nanos: (ticks % rate * (1_000_000_000 / rate)) as i32,
-        });
-    }
-
-    let bare = text
-        .strip_suffix("UTC")
-        .or_else(|| text.strip_suffix("GMT"))
-        .unwrap_or(text)
-        .trim_end();
-
-    if let Ok(time) = parse_moment(bare) {
-        return Ok(time);
-    }
-    let zoned = bare
-        .replace(" +", "+")
-        .replace(" -", "-")
-        .parse::<jiff::Timestamp>();
-
-    let time =
-        match zoned.or_else(|_| jiff::fmt::rfc2822::parse(text).map(|zoned| zoned.timestamp())) {
-            Ok(time) => time,
-            Err(_) => match zone::moment(bare) {
-                Some(Err(unclear)) if unclear.is_skipped() => return Err(SKIPPED),
-                Some(Err(_)) => return Err(REPEATED),
-                _ => Offset::UTC
-                    .to_timestamp(civil(bare)?)
-                    .map_err(|_| NOT_A_TIME)?,
-            },
-        };
-
-    Some(convert(time))
-        .filter(|time| time.seconds >= 0)
-        .ok_or(NOT_A_TIME)
-}
-
-/// Parses the time of an event, which is recent. A small number is therefore not Unix time, but a spreadsheet's serial date
-/// (days since 30 December 1899) or a date such as 20260301.
-pub fn event_time(text: &str) -> Result<Timestamp, &'static str> {
-    let Some(number) = text
-        .trim()
-        .replacen(',', ".", 1)
-        .parse::<f64>()
-        .ok()
-        .filter(|number| *number < 1e8)
-    else {
-        return time(text);
-    };
-
-    if (30_000.0..80_000.0).contains(&number) {
-        // A fraction of a day has too few digits for parts of a second.
-        return Ok(Timestamp {
-            seconds: ((number - 25_569.0) * 86_400.0).round() as i64,
-            nanos: 0,
-        });
-    }
-
-    let date = Date::strptime("%Y%m%d", text.trim())
-        .ok()
-        .filter(|date| date.year() >= 1970 && number >= 1e7);
-    time(&date.ok_or(NOT_A_TIME)?.to_string())
-}
-
 /// The zone of times that name none.
 #[derive(Debug, Clone)]
 pub struct Zone {
@@ -186,25 +95,6 @@ impl std::fmt::Display for Zone {
             ),
         }
     }
-}
-
-/// Whether a time is Unix time, or names its zone.
-pub fn has_zone(text: &str) -> bool {
-    let text = text.trim();
-    text.ends_with(['Z', 'z'])
-        || text.ends_with("UTC")
-        || text.ends_with("GMT")
-        || text
-            .replacen(',', ".", 1)
-            .parse::<f64>()
-            .is_ok_and(|number| number >= 1e8)
-        || text
-            .replace(" +", "+")
-            .replace(" -", "-")
-            .parse::<jiff::Timestamp>()
-            .is_ok()
-        || jiff::fmt::rfc2822::parse(text).is_ok()
-        || zone::moment(text).is_some()
 }
 
 impl Zone {
@@ -274,77 +164,16 @@ impl Zone {
     }
 }
 
-/// The time in `text`, with a date such as `12/3/2026` written as `2026-03-12`. `None` if the date does not end in its year.
-///
-/// A year of two digits is in this century, unless dashes would allow it to come first.
-pub fn with_year_first(text: &str, is_day_first: bool) -> Option<String> {
-    let text = text.trim();
-    let (date, clock) = text.split_at(text.find([' ', 'T']).unwrap_or(text.len()));
-    let numbers: Vec<u16> = date
-        .split(['/', '-', '.'])
-        .map(|part| part.parse().ok())
-        .collect::<Option<_>>()?;
-
-    let (first, second, year) = match *numbers.as_slice() {
-        [first, second, year @ 1_000..=9_999] => (first, second, year),
-        [first @ ..=31, second, year @ ..=99] if !date.contains('-') => {
-            (first, second, 2_000 + year)
-        }
-        _ => return None,
-    };
-    Some(if is_day_first {
-        format!("{year}-{second:02}-{first:02}{clock}")
-    } else {
-        format!("{year}-{first:02}-{second:02}{clock}")
-    })
-}
-
 /// Whether the day comes first in a column's dates. `None` if no date shows it, or if they disagree.
 pub(crate) fn is_day_first<'a>(dates: impl Iterator<Item = &'a str>) -> Option<bool> {
     let mut orders = dates.filter_map(|text| {
         let fits = |is_day_first| {
-            with_year_first(text, is_day_first).is_some_and(|text| time(&text).is_ok())
+            with_year_first(text, is_day_first).is_some_and(|text| any_time(&text).is_ok())
         };
         (fits(true) != fits(false)).then(|| fits(true))
     });
     let first = orders.next()?;
     orders.all(|order| order == first).then_some(first)
-}
-
-fn civil(text: &str) -> Result<DateTime, &'static str> {
-    let parse = |date: &str| {
-        [
-            " %H:%M:%S%.f",
-            " %H:%M",
-            "T%H:%M",
-            " %I:%M:%S %p",
-            " %I:%M %p",
-        ]
-        .iter()
-        .find_map(|clock| DateTime::strptime(format!("{date}{clock}"), text).ok())
-        .or_else(|| Date::strptime(date, text).ok().map(DateTime::from))
-        .filter(|time| time.year() >= 1970)
-    };
-
-    match (parse("%m/%d/%Y"), parse("%d/%m/%Y")) {
-        (Some(one), Some(other)) if one != other => {
-            Err("is ambiguous: day or month could come first; write YYYY-MM-DD")
-        }
-        (Some(time), _) | (_, Some(time)) => Ok(time),
-        _ => [
-            "%Y-%m-%d",
-            "%Y/%m/%d",
-            "%d.%m.%Y",
-            "%d %b %Y",
-            "%d-%b-%Y",
-            "%b %d, %Y",
-            "%d %B %Y",
-            "%B %d, %Y",
-        ]
-        .into_iter()
-        .find_map(parse)
-        .ok_or(NOT_A_TIME),
-    }
 }
 
 /// RFC 3339 if the time is in UTC. A local one has no zone, and only the date at midnight.

@@ -4,8 +4,8 @@ use std::ops::Range;
 
 use featureops_proto::v1::{QueryExperimentRequest, QueryPeriod};
 use featureops_proto::{timestamp, unix_ms};
-use featureops_text::internal::zone::Calendar;
 use featureops_text::words;
+use featureops_values::zone::Calendar;
 
 use crate::Result;
 

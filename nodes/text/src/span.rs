@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use featureops_proto::timestamp;
+use featureops_values::time;
 use prost_types::Timestamp;
-
-use crate::internal::zone;
 
 /// Parses `500ms`, `10s`, `5m`, `72h`, `7d`, `1h30m`; a bare number is seconds.
 ///
@@ -25,65 +24,18 @@ pub fn parse_span(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| format!("'{text}' is not a duration: write 500ms, 10s, 5m, 72h or 7d"))
 }
 
-/// Midnight in UTC of a date such as `20270301`. As Unix time, it would lie in 1970.
-fn compact_date(text: &str) -> Option<Timestamp> {
-    if text.len() != 8 || !text.starts_with("20") {
-        return None;
-    }
-    let date = jiff::civil::Date::strptime("%Y%m%d", text).ok()?;
-    date.to_string().parse().ok()
-}
-
 /// Parses RFC 3339, a date, a local time with the name of its zone, or unix time: from 100,000,000,000 on it is milliseconds, below it seconds.
 ///
 /// # Errors
 /// Names the accepted forms.
 pub fn parse_moment(text: &str) -> Result<Timestamp, String> {
     let text = text.trim();
-    let wrong = || {
+    let moment = time::moment(text).ok_or_else(|| {
         format!(
             "'{text}' is not a time: write RFC 3339 (2025-03-01T12:00:00Z), a local time with its zone ('2025-03-01 09:00 Europe/Berlin') or unix seconds"
         )
-    };
-    if let Some(date) = compact_date(text) {
-        return Ok(date);
-    }
-    if let Ok(number) = text.parse::<f64>() {
-        if !number.is_finite() || number < 0.0 {
-            return Err(wrong());
-        }
-
-        // Seconds reach that figure in the year 5138; milliseconds passed it in 1973.
-        let seconds = if number >= 1e11 {
-            number / 1_000.0
-        } else {
-            number
-        };
-
-        let nanos = ((seconds.fract() * 1e6).round() as i32)
-            .min(999_999)
-            .saturating_mul(1_000);
-        return Ok(Timestamp {
-            seconds: seconds.trunc() as i64,
-            nanos,
-        });
-    }
-
-    let moment: Timestamp = match text.parse() {
-        Ok(moment) => moment,
-        Err(_) => {
-            let local = zone::moment(text).ok_or_else(wrong)?;
-            let instant = local.map_err(|unclear| unclear.to_string())?;
-            Timestamp {
-                seconds: instant.as_second(),
-                nanos: instant.subsec_nanosecond(),
-            }
-        }
-    };
-    if moment.seconds < 0 {
-        return Err(wrong());
-    }
-    Ok(moment)
+    })?;
+    moment.map_err(|unclear| unclear.to_string())
 }
 
 /// Parses a moment, or a span from `now_ms` on, as `+2h`.

@@ -10,5 +10,6 @@ pub mod pasted;
 pub mod protobuf;
 pub mod time;
 pub mod version;
+pub mod zone;
 
 pub use id::{ID_BYTES_MAX, IdFlaw, UnitId};

@@ -29,7 +29,7 @@ pub fn measure(file: Option<&Path>) -> Result<Vec<Figure>, Failure> {
     }
     let mut catalog = corpus::catalog().map_err(Failure::internal)?;
     let score = corpus::score(
-        &Parser::new(catalog.clone()).with_zones(featureops_text::internal::zone::meanings),
+        &Parser::new(catalog.clone()).with_zones(featureops_values::zone::meanings),
         &cases,
     );
     score
@@ -50,10 +50,9 @@ pub fn measure(file: Option<&Path>) -> Result<Vec<Figure>, Failure> {
     });
 
     catalog.flags.extend(extra);
-    let indexing = milliseconds(|| {
-        Parser::new(catalog.clone()).with_zones(featureops_text::internal::zone::meanings)
-    });
-    let parser = Parser::new(catalog).with_zones(featureops_text::internal::zone::meanings);
+    let indexing =
+        milliseconds(|| Parser::new(catalog.clone()).with_zones(featureops_values::zone::meanings));
+    let parser = Parser::new(catalog).with_zones(featureops_values::zone::meanings);
     let times: Vec<f64> = cases
         .iter()
         .map(|case| milliseconds(|| parser.parse(&case.text)))

@@ -30,7 +30,7 @@ use featureops_proto::{Collection, Name, timestamp, unix_ms};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::loads::complete_ms;
-use featureops_text::internal::zone::Calendar;
+use featureops_values::zone::Calendar;
 use tonic::Status;
 
 use super::other_experiment::OtherExperiment;

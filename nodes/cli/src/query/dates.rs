@@ -1,10 +1,11 @@
 //! The options that limit a query to dates.
 
 use clap::Args;
-use featureops_datafile::values::{Zone, event_time};
+use featureops_datafile::values::Zone;
 use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::v1::QueryPeriod;
 use featureops_terminal::failure::Failure;
+use featureops_values::time::event_time;
 use prost_types::Timestamp;
 
 #[derive(Debug, Args)]

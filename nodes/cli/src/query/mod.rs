@@ -9,7 +9,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 use featureops_api::rpc::history_service_client::HistoryServiceClient;
-use featureops_datafile::values::{Zone, event_time};
+use featureops_datafile::values::Zone;
 use featureops_proto::v1::query_experiment_request::{Dialect, Since};
 use featureops_proto::{Collection, v1};
 use featureops_terminal::calls;
@@ -20,6 +20,7 @@ use featureops_terminal::table_args::TableArgs;
 use featureops_text::internal::cap::Cap;
 use featureops_text::rule::parse_clause;
 use featureops_tools::facts::events::{Chosen, EventColumns};
+use featureops_values::time::event_time;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
 use crate::listing::{MAX_LISTED, read_pages};

@@ -9,6 +9,7 @@ use featureops_memory::entry::is_usable;
 use featureops_proto::v1::metric::Direction;
 use featureops_proto::v1::{MemoryEffect, MemoryEntry, Metric};
 use featureops_text::format::key_of;
+use featureops_values::time::{any_time, with_year_first};
 use prost::Message as _;
 pub use sheet::headings;
 use sheet::{Counts, Measure, Names, Used, find};
@@ -277,8 +278,7 @@ impl Reader {
         sheet::check(table)?;
         let column = find(table, DATE).and_then(|column| table.batch.columns.get(column));
         let dates = || column.into_iter().flat_map(|cells| cells.texts());
-        let is_ambiguous =
-            |text| values::with_year_first(text, true).is_some() && values::time(text).is_err();
+        let is_ambiguous = |text| with_year_first(text, true).is_some() && any_time(text).is_err();
 
         Ok(Self {
             source: source.to_owned(),

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 
 use featureops_decision::analysis::distribution::normal_quantile;
 use featureops_text::format::parse_fraction;
+use featureops_values::time::{any_time, with_year_first};
 use prost_types::Timestamp;
 
-use crate::{Row, Table, values};
+use crate::{Row, Table};
 
 pub type Names = &'static [&'static str];
 
@@ -338,14 +339,14 @@ pub fn date(
     is_day_first: Option<bool>,
 ) -> Result<Option<Timestamp>, String> {
     if let Some((text, is_day_first)) = row.text(column).zip(is_day_first)
-        && let Some(text) = values::with_year_first(text, is_day_first)
+        && let Some(text) = with_year_first(text, is_day_first)
     {
         let reason = if is_day_first {
             "is no date with the day first"
         } else {
             "is no date with the month first"
         };
-        return values::time(&text)
+        return any_time(&text)
             .map(Some)
             .map_err(|_| row.invalid(column, reason));
     }

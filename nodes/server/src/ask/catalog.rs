@@ -10,7 +10,7 @@ use featureops_language::{self as language, Catalog, KnownFlag, Parser, SEGMENT,
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, ValueType};
 use featureops_text::format::{key_of, value_text};
-use featureops_text::internal::zone;
+use featureops_values::zone;
 use parking_lot::Mutex;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};

@@ -22,4 +22,3 @@ pub mod splits;
 pub mod timed;
 pub mod uplift;
 pub mod variant;
-pub mod zone;

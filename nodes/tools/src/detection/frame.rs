@@ -6,6 +6,7 @@ use std::path::Path;
 use featureops_datafile::{Row, Table, same_name, values};
 use featureops_terminal::session::progress;
 use featureops_text::nearest::suggestion;
+use featureops_values::time::any_time;
 
 use super::{FileArgs, MAX_CELLS, range_query, read_rows, units};
 
@@ -38,8 +39,7 @@ pub fn parse_time(text: &str) -> Result<f64, String> {
     {
         return Ok(number);
     }
-    let time =
-        values::time(text).map_err(|reason| format!("'{}' {reason}", values::excerpt(text)))?;
+    let time = any_time(text).map_err(|reason| format!("'{}' {reason}", values::excerpt(text)))?;
     Ok(time.seconds as f64 + f64::from(time.nanos) / 1e9)
 }
 

@@ -13,6 +13,6 @@ pub(super) enum DateOrder {
 impl DateOrder {
     /// The time in `text`, with its date written as `2026-03-12`. `None` if the date does not end in its year.
     pub fn with_year_first(self, text: &str) -> Option<String> {
-        featureops_datafile::values::with_year_first(text, matches!(self, Self::Dmy))
+        featureops_values::time::with_year_first(text, matches!(self, Self::Dmy))
     }
 }

@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use featureops_datafile::values::{self, Zone, has_zone, without_fraction};
+use featureops_datafile::values::{self, Zone, without_fraction};
 use featureops_datafile::{Options, Row, Table};
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_history::tables::coverage::VALUE;
 use featureops_proto::v1;
 use featureops_text::format::value_of_json;
+use featureops_values::time::{event_time, has_zone};
 
 use super::date_order::DateOrder;
 use super::property::{Property, Type};
@@ -461,7 +462,7 @@ impl EventColumns {
         if let Some(time) = self.zone.as_ref().and_then(|zone| zone.abbreviated(&text)) {
             return Ok(time);
         }
-        let time = values::event_time(&text).map_err(|reason| {
+        let time = event_time(&text).map_err(|reason| {
             let name = row.table().columns().get(column).map_or("", String::as_str);
             let needs_order =
                 self.purpose == Purpose::Load && DateOrder::Dmy.with_year_first(&text).is_some();

@@ -5,12 +5,13 @@ use std::ops::Range;
 use std::path::Path;
 
 use clap::Args;
-use featureops_datafile::values::{Zone, event_time};
+use featureops_datafile::values::Zone;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::{timestamp, unix_ms, v1};
 use featureops_terminal::failure::Failure;
 use featureops_text::format::plural;
 use featureops_text::span::moment_text;
+use featureops_values::time::event_time;
 use tokio::time::Instant;
 
 /// How far a source's clock may be ahead.
