@@ -26,7 +26,7 @@ use prost::Message as _;
 
 use crate::State;
 use crate::experiments::campaigns::unseen_variants;
-use crate::flags::carried::names_off_variant;
+use crate::flags::carried::has_new_definition;
 use crate::members::MAX_MEMBERS;
 use crate::replay::levels;
 use crate::store::parse_record_name;
@@ -49,7 +49,7 @@ fn has_ramp_clock(flag: &Flag) -> bool {
 
 /// Whether a command holds something that the previous release does not know, and would drop.
 fn needs_current_level(command: &C) -> bool {
-    if names_off_variant(command) {
+    if has_new_definition(command) {
         return true;
     }
 

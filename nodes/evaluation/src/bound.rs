@@ -8,10 +8,10 @@ use std::cmp::Ordering;
 use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::v1::Condition;
 use featureops_proto::v1::condition::Operator;
+use featureops_values::version::{Version, without_leading_zeros};
 use prost_types::value::Kind;
 
 use crate::context::Seen;
-use crate::logic::semver;
 
 /// Larger Unix times are milliseconds. As seconds this is the year 5138.
 pub(crate) const MAX_UNIX_SECONDS: f64 = 1e11;
@@ -19,6 +19,7 @@ pub(crate) const MAX_UNIX_SECONDS: f64 = 1e11;
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Bound {
+    /// Without leading zeros, so that flagd's `sem_ver` and earlier releases can read it.
     Version(Box<str>),
     /// As the number `YYYYMMDD`, and its first second.
     Date(u32, i64),
@@ -34,9 +35,8 @@ impl Bound {
             let midnight: prost_types::Timestamp = format!("{text}T00:00:00Z").parse().ok()?;
             return Some(Self::Date(digits, midnight.seconds));
         }
-        let is_version =
-            semver::is_version(split_revision(text).0) && text.matches('.').count() >= 2;
-        is_version.then(|| Self::Version(text.into()))
+        let is_version = Version::written(text).is_some() && text.matches('.').count() >= 2;
+        is_version.then(|| Self::Version(without_leading_zeros(text).into()))
     }
 
     /// The bound of a condition that orders by one.
@@ -52,12 +52,9 @@ impl Bound {
 
     pub(crate) fn holds(&self, operator: Operator, seen: &Seen<'_>) -> bool {
         let order = match (self, seen) {
-            (Self::Version(bound), Seen::Text(text)) => {
-                let [(seen_version, own_revision), (bound, revision)] =
-                    [*text, bound].map(split_revision);
-                semver::order(seen_version, bound)
-                    .map(|order| order.then(own_revision.cmp(&revision)))
-            }
+            (Self::Version(bound), Seen::Text(text)) => Version::written(text)
+                .zip(Version::written(bound))
+                .map(|(version, bound)| version.order(&bound)),
             (Self::Date(bound, _), Seen::Text(text)) => day_digits(text).map(|day| day.cmp(bound)),
             (Self::Date(_, start), Seen::Number(time)) if !time.is_nan() => {
                 let unit = if *time < MAX_UNIX_SECONDS { 1.0 } else { 1e3 };
@@ -80,15 +77,15 @@ impl Bound {
     }
 }
 
-/// Takes the fourth number off a version such as .NET's `1.2.3.4`. Any other text has the revision 0.
-pub(crate) fn split_revision(text: &str) -> (&str, u64) {
-    let is_long = |core: &str| core.matches('.').count() == 2 && !core.contains(['-', '+']);
-    let parts = text
-        .rsplit_once('.')
-        .filter(|(core, last)| is_long(core) && !last.starts_with('+'));
-    parts
-        .and_then(|(core, last)| Some((core, last.parse().ok()?)))
-        .unwrap_or((text, 0))
+/// Removes the leading zeros from version bounds, which a relay of an earlier release could not compile.
+pub fn unpad_version_bounds(conditions: &mut [Condition]) {
+    for condition in conditions {
+        if let Some(Bound::Version(version)) = Bound::of(condition)
+            && let Some(value) = condition.values.first_mut()
+        {
+            *value = String::from(version).into();
+        }
+    }
 }
 
 pub(crate) const fn sign(operator: Operator) -> Option<&'static str> {

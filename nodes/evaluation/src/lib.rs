@@ -74,6 +74,7 @@ pub use unit::UnitKey;
 
 #[doc(hidden)]
 pub mod internal {
+    pub use crate::bound::unpad_version_bounds;
     pub use crate::evaluate::{counts_users, is_eligible, rollout_exposure};
     pub use crate::holdout::{met_after_ship, shipped_experiments, slots_to_remember};
     pub use crate::inputs::{UNAVAILABLE_ATTRIBUTE, is_unchecked};
@@ -82,4 +83,5 @@ pub mod internal {
         Audience, Need, StaleLimit, audience, evaluate_alone, may_need_node, stale_limit,
         with_variant,
     };
+    pub use crate::size::check_nesting;
 }

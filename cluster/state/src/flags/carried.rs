@@ -1,12 +1,14 @@
-//! Finds the flags that a command carries, for the fields that the previous release does not know.
+//! Finds the flags that a command carries, for the fields and values that the previous release does not know.
 
+use featureops_proto::internal::value::string_of;
 use featureops_proto::log::entry::Command;
-use featureops_proto::log::{ChangeRecord, ExecuteSchedule};
+use featureops_proto::log::{ChangeRecord, ExecuteSchedule, SetSegment};
 use featureops_proto::v1::applied_file::entry::Said;
 use featureops_proto::v1::ask_step::Request as Operation;
+use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::edit_flag_request::Edit;
 use featureops_proto::v1::schedule::Action;
-use featureops_proto::v1::{EditFlagRequest, Flag, Schedule, ScheduleIntent};
+use featureops_proto::v1::{Condition, EditFlagRequest, Flag, Schedule, ScheduleIntent};
 
 /// Each method that is named for a message adds the flags in one.
 #[derive(Default)]
@@ -104,15 +106,70 @@ fn flags_in(command: &mut Command) -> Vec<&mut Flag> {
     found.0
 }
 
-/// Whether any flag in the command names its off variant.
-pub(crate) fn names_off_variant(command: &Command) -> bool {
+/// Whether a condition orders by a version with a leading zero in its first three numbers, such as `2026.03.0`.
+fn has_padded_version(condition: &Condition) -> bool {
+    use Operator::{Greater, GreaterOrEqual, Less, LessOrEqual};
+
+    let is_padded = |text: &str| {
+        let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
+        let core = text.split_once(['-', '+']).map_or(text, |(core, _)| core);
+        let mut numbers = core.split('.').take(3);
+        core.matches('.').count() >= 2
+            && numbers.any(|number| number.len() > 1 && number.starts_with('0'))
+    };
+    let is_order = matches!(
+        condition.operator(),
+        Less | LessOrEqual | Greater | GreaterOrEqual
+    );
+    is_order && condition.values.iter().filter_map(string_of).any(is_padded)
+}
+
+/// The conditions of the segments, the metric or the rollout's audience that a command stores.
+fn conditions_beside_flags(command: &Command) -> Vec<&Condition> {
+    match command {
+        Command::SetSegment(set) => conditions_of_segment(set).collect(),
+        Command::ImportFlags(import) => import
+            .imported_segments
+            .iter()
+            .flat_map(|imported| &imported.set)
+            .flat_map(conditions_of_segment)
+            .collect(),
+        Command::SetMetric(set) => set
+            .metric
+            .iter()
+            .flat_map(|metric| &metric.filter)
+            .collect(),
+        Command::StartRollout(start) => start
+            .rollout
+            .iter()
+            .flat_map(|rollout| &rollout.conditions)
+            .collect(),
+        _ => Vec::new(),
+    }
+}
+
+fn conditions_of_segment(set: &SetSegment) -> impl Iterator<Item = &Condition> {
+    let clauses = set.segment.iter().flat_map(|segment| &segment.clauses);
+    clauses.flat_map(|clause| &clause.conditions)
+}
+
+/// Whether the command has an off variant, which the previous release drops, or a version bound that it cannot compile.
+pub(crate) fn has_new_definition(command: &Command) -> bool {
     // Events are too large to copy.
     if matches!(command, Command::Ingest(_) | Command::IngestStream(_)) {
         return false;
     }
     let mut copy = command.clone();
     let flags = flags_in(&mut copy);
-    flags.iter().any(|flag| flag.off_variant.is_some())
+    if flags.iter().any(|flag| flag.off_variant.is_some()) {
+        return true;
+    }
+
+    let rules = flags.iter().flat_map(|flag| &flag.rules);
+    rules
+        .flat_map(|rule| &rule.conditions)
+        .chain(conditions_beside_flags(command))
+        .any(has_padded_version)
 }
 
 /// Removes the output field `audience_rules`, which an author sends back with the flag that they have read.

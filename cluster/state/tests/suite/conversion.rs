@@ -597,6 +597,77 @@ fn the_audience_rules_that_an_author_has_read_are_not_stored_with_a_schedule() {
     assert_eq!(driver.state.digest(), earlier_release.digest());
 }
 
+/// A command for each place that stores the condition `app OPERATOR bound`.
+fn storing_bound(driver: &Driver, operator: Operator, bound: &str) -> [log::Entry; 6] {
+    let conditions = vec![plain_condition("app", operator, vec![bound.into()])];
+    let flag = Flag {
+        rules: vec![Rule {
+            conditions: conditions.clone(),
+            ..Rule::default()
+        }],
+        ..checkout(driver)
+    };
+    let set_segment = log::SetSegment {
+        segment: Some(v1::Segment {
+            clauses: vec![v1::SegmentClause {
+                conditions: conditions.clone(),
+            }],
+            ..v1::Segment::default()
+        }),
+        ..log::SetSegment::default()
+    };
+
+    [
+        set(flag.clone()),
+        Command::CreateSchedule(scheduling(flag, driver.now_ms)),
+        Command::SetSegment(set_segment.clone()),
+        Command::ImportFlags(log::ImportFlags {
+            imported_segments: vec![log::ImportedSegment {
+                set: Some(set_segment),
+                ..log::ImportedSegment::default()
+            }],
+            ..log::ImportFlags::default()
+        }),
+        Command::SetMetric(log::SetMetric {
+            metric: Some(v1::Metric {
+                filter: conditions.clone(),
+                ..v1::Metric::default()
+            }),
+            ..log::SetMetric::default()
+        }),
+        Command::StartRollout(log::StartRollout {
+            rollout: Some(v1::Rollout {
+                conditions,
+                ..v1::Rollout::default()
+            }),
+            ..log::StartRollout::default()
+        }),
+    ]
+    .map(entry)
+}
+
+#[test]
+fn a_version_bound_with_leading_zeros_waits_for_the_raise() {
+    let mut driver = Driver::at_level(ROLLING_LEVEL);
+    for (operator, bound, is_known) in [
+        (Operator::GreaterOrEqual, "2026.03.0", false),
+        (Operator::Less, "v01.2.3-rc.1", false),
+        (Operator::Less, "1.0.10.04", true),
+        (Operator::Less, "1.2.3+001.02", true),
+        (Operator::Less, "2026-03-01T08:00:00.05Z", true),
+        (Operator::Equals, "2026.03.0", true),
+    ] {
+        for write in storing_bound(&driver, operator, bound) {
+            assert_eq!(driver.state.can_store(&write), is_known, "{write:?}");
+        }
+    }
+
+    driver.raise(FEATURE_LEVEL);
+    for write in storing_bound(&driver, Operator::Less, "2026.03.0") {
+        assert!(driver.state.can_store(&write), "{write:?}");
+    }
+}
+
 #[test]
 fn an_off_variant_waits_for_the_raise_wherever_an_entry_has_it() {
     let mut driver = Driver::at_level(ROLLING_LEVEL);

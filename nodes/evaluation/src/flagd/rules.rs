@@ -21,6 +21,7 @@
 //! What the dialect cannot say, and so is evaluated otherwise by a client on its own:
 //!
 //! * a context's infinities and not-a-numbers, which are no JSON;
+//! * the order of a version with leading zeros, such as `2027.01.0`;
 //! * the order of a whole number beyond 2^53 that the caller passes as text;
 //! * an attribute below `$flagd`: clients put their own there;
 //! * an attribute's key with a backslash, or `constructor`, `__proto__` and their kin, in JavaScript;
@@ -32,6 +33,7 @@ use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{self, rule};
+use featureops_values::version::Version;
 use prost_types::Value;
 use prost_types::value::Kind;
 use serde_json::{Value as Json, json};
@@ -516,7 +518,7 @@ fn plain(
 
     if let Some(bound) = Bound::of(given) {
         // flagd's `sem_ver` has no fourth number.
-        if matches!(&bound, Bound::Version(text) if bound::split_revision(text).0 != &**text) {
+        if matches!(&bound, Bound::Version(text) if Version::strict(text).is_none()) {
             segments.is_exact.set(false);
             return Some(segments.undecided(doubt, Json::Bool(false), is_there(&x)));
         }

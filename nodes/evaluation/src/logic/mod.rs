@@ -25,7 +25,7 @@ mod inputs;
 mod lists;
 mod node;
 mod parse;
-pub(crate) mod semver;
+mod semver;
 mod value;
 
 use featureops_proto::v1::EvaluationError;

@@ -1,113 +1,8 @@
-//! The `sem_ver` operator, with semver.org's ordering.
+//! The `sem_ver` operator, which reads versions as strictly as flagd does.
 //!
-//! A leading `v` or `V` is allowed, and `1` and `1.2` mean `1.0.0` and `1.2.0`. Build metadata is parsed and
-//! ignored. For an invalid version the operator returns null, never false.
+//! For an invalid version the operator returns null, never false.
 
-use std::cmp::Ordering;
-
-/// A version, borrowed from its text. Numbers stay texts: they may be of any length.
-#[derive(Debug, Clone, Copy)]
-struct Version<'t> {
-    numbers: [&'t str; 3],
-    /// Empty: a release.
-    prerelease: &'t str,
-}
-
-impl<'t> Version<'t> {
-    fn parse(text: &'t str) -> Option<Self> {
-        let text = text.strip_prefix(['v', 'V']).unwrap_or(text);
-        let (text, build) = match text.split_once('+') {
-            Some((text, build)) => (text, Some(build)),
-            None => (text, None),
-        };
-
-        let (core, prerelease) = match text.split_once('-') {
-            Some((core, prerelease)) => (core, Some(prerelease)),
-            None => (text, None),
-        };
-
-        let mut numbers = ["0"; 3];
-        let mut parts = core.split('.');
-        let mut count = 0;
-        for (number, part) in numbers.iter_mut().zip(&mut parts) {
-            *number = is_number(part).then_some(part)?;
-            count += 1;
-        }
-
-        // A short version cannot have a prerelease or build metadata, because `1-2` would be ambiguous.
-        let whole = count == 3 || (prerelease.is_none() && build.is_none());
-        let named = |given: Option<&str>, numeric_too: bool| {
-            given.is_none_or(|given| {
-                given
-                    .split('.')
-                    .all(|part| is_identifier(part, numeric_too))
-            })
-        };
-
-        (whole && parts.next().is_none() && named(prerelease, true) && named(build, false)).then(
-            || Self {
-                numbers,
-                prerelease: prerelease.unwrap_or_default(),
-            },
-        )
-    }
-
-    fn order(&self, other: &Self) -> Ordering {
-        let numbers = self
-            .numbers
-            .iter()
-            .zip(&other.numbers)
-            .map(|(a, b)| order_of_numbers(a, b));
-        let by_numbers = numbers.fold(Ordering::Equal, Ordering::then);
-        by_numbers.then_with(|| match (self.prerelease, other.prerelease) {
-            ("", "") => Ordering::Equal,
-            ("", _) => Ordering::Greater,
-            (_, "") => Ordering::Less,
-            (a, b) => order_of_prereleases(a, b),
-        })
-    }
-}
-
-fn is_number(part: &str) -> bool {
-    let digits = !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
-    digits && (part.len() == 1 || !part.starts_with('0'))
-}
-
-/// An identifier; in a prerelease, one of digits only is a number.
-fn is_identifier(part: &str, in_prerelease: bool) -> bool {
-    let characters = !part.is_empty()
-        && part
-            .bytes()
-            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    characters
-        && (!in_prerelease || is_number(part) || !part.bytes().all(|byte| byte.is_ascii_digit()))
-}
-
-/// Without leading zeros, the longer number is the larger.
-fn order_of_numbers(a: &str, b: &str) -> Ordering {
-    a.len().cmp(&b.len()).then_with(|| a.cmp(b))
-}
-
-fn order_of_prereleases(a: &str, b: &str) -> Ordering {
-    let mut left = a.split('.');
-    let mut right = b.split('.');
-    loop {
-        let order = match (left.next(), right.next()) {
-            (None, None) => return Ordering::Equal,
-            (None, Some(_)) => Ordering::Less,
-            (Some(_), None) => Ordering::Greater,
-            (Some(a), Some(b)) => match (is_number(a), is_number(b)) {
-                (true, true) => order_of_numbers(a, b),
-                (true, false) => Ordering::Less,
-                (false, true) => Ordering::Greater,
-                (false, false) => a.cmp(b),
-            },
-        };
-        if order != Ordering::Equal {
-            return order;
-        }
-    }
-}
+use featureops_values::version::Version;
 
 /// Whether `operator` is one of the eight.
 pub(crate) fn is_operator(operator: &str) -> bool {
@@ -116,24 +11,19 @@ pub(crate) fn is_operator(operator: &str) -> bool {
 
 /// Whether a text is a version.
 pub(crate) fn is_version(text: &str) -> bool {
-    Version::parse(text).is_some()
-}
-
-/// `None` for an invalid version.
-pub(crate) fn order(version: &str, other: &str) -> Option<Ordering> {
-    Some(Version::parse(version)?.order(&Version::parse(other)?))
+    Version::strict(text).is_some()
 }
 
 /// Whether the relation holds; `None` for an invalid version or operator.
 pub(crate) fn compare(version: &str, operator: &str, target: &str) -> Option<bool> {
-    let version = Version::parse(version)?;
-    let target = Version::parse(target)?;
+    let version = Version::strict(version)?;
+    let target = Version::strict(target)?;
     let order = || version.order(&target);
     let same = |count: usize| {
         version
-            .numbers
-            .iter()
-            .zip(&target.numbers)
+            .numbers()
+            .into_iter()
+            .zip(target.numbers())
             .take(count)
             .all(|(a, b)| a == b)
     };

@@ -97,7 +97,7 @@ fn test_of(condition: &v1::Condition, ignore_case: bool) -> Option<(&'static str
         (Operator::InNetwork, _) => {
             return Some(("inNetwork", texts().map(network).collect::<Option<_>>()?));
         }
-        (_, Some(Bound::Version(_))) => "version",
+        (_, Some(Bound::Version(version))) => return Some(("version", json!([&*version]))),
         (operator, _) if bound::sign(operator).is_some() => "number",
         (Operator::Equals | Operator::In, _) => "in",
         (Operator::Contains, _) => "contains",

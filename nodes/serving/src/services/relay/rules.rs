@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use featureops_core::access::grant::Grant;
 use featureops_core::publish::publisher::{Published, READ_MAX};
-use featureops_evaluation::internal::{shipped_experiments, stale_limit};
+use featureops_evaluation::internal::{shipped_experiments, stale_limit, unpad_version_bounds};
 use featureops_evaluation::{CompiledFlag, Snapshot, StickyArms as _};
 use featureops_proto::internal::flag::for_relays;
 use featureops_proto::log::TokenRecord;
@@ -202,7 +202,11 @@ impl Catalog {
 
         let is_provided = |name: &str| features::provides(host, name);
         let is_enriched = snapshot.depends_on(compiled, &is_provided, &|_| false);
-        let flag = for_relays(flag);
+        let mut flag = for_relays(flag);
+        for rule in &mut flag.rules {
+            unpad_version_bounds(&mut rule.conditions);
+        }
+
         let hash = xxh3_64_with_seed(&flag.encode_to_vec(), is_enriched.into());
         let part = Part::Flag(flag.name.clone());
         let entry = Entry::Flag(Box::new(SentFlag {
@@ -226,7 +230,11 @@ impl Catalog {
             self.journal.remove(&Part::Segment(name.clone()));
         }
 
-        for segment in all {
+        for mut segment in all {
+            for clause in &mut segment.clauses {
+                unpad_version_bounds(&mut clause.conditions);
+            }
+
             let part = Part::Segment(segment.name.clone());
             let hash = xxh3_64(&segment.encode_to_vec());
             self.journal
