@@ -7,8 +7,10 @@ mod browser;
 mod buffer;
 mod guarded;
 mod harmed_users;
+mod json;
 mod labels;
 mod large_users;
+mod layouts;
 mod losses;
 mod metric_types;
 mod otlp;
@@ -137,8 +139,16 @@ impl Collector {
         }
         let mut session = session::Session::new(scope, &self.buffer, streams, traces);
         match format.signal {
-            Signal::Metrics => otlp::metrics(&mut session, &format.decode_otlp(&body)?),
-            Signal::Logs => otlp::logs(&mut session, &format.decode_otlp(&body)?, hash(&body)),
+            Signal::Metrics => {
+                let (request, unreadable) = format.decode_otlp(&body)?;
+                otlp::metrics(&mut session, &request);
+                unreadable.report(&mut session, format.signal);
+            }
+            Signal::Logs => {
+                let (request, unreadable) = format.decode_otlp(&body)?;
+                otlp::logs(&mut session, &request, hash(&body));
+                unreadable.report(&mut session, format.signal);
+            }
             _ => families.receive(&mut session, &format.decode_protobuf(&body)?),
         }
 

@@ -18,6 +18,8 @@ use crate::session::{Data, Dropped, Session};
 use crate::streams::Reading;
 use crate::{Bucket, hash};
 
+/// The name under which log records are summed.
+pub const LOG_METRIC: &str = "log";
 const CUMULATIVE: i32 = AggregationTemporality::Cumulative as i32;
 
 fn text(value: Option<&AnyValue>) -> Option<Cow<'_, str>> {
@@ -25,7 +27,7 @@ fn text(value: Option<&AnyValue>) -> Option<Cow<'_, str>> {
         Value::StringValue(text) => Cow::Borrowed(text.as_str()),
         Value::BoolValue(value) => value.to_string().into(),
         Value::IntValue(value) => value.to_string().into(),
-        Value::DoubleValue(value) => value.to_string().into(),
+        Value::DoubleValue(value) if value.is_finite() => value.to_string().into(),
         _ => return None,
     })
 }
@@ -39,7 +41,7 @@ fn attributes<'a>(pairs: &'a [KeyValue], parent: Option<&'a Attributes<'a>>) -> 
     )
 }
 
-fn of_resource(resource: Option<&Resource>) -> Attributes<'_> {
+pub fn of_resource(resource: Option<&Resource>) -> Attributes<'_> {
     attributes(
         resource
             .map(|resource| resource.attributes.as_slice())
@@ -255,7 +257,7 @@ pub fn logs(session: &mut Session<'_>, request: &ExportLogsServiceRequest, reque
             };
 
             session.point(
-                "log",
+                LOG_METRIC,
                 &attributes(&record.attributes, Some(&resource)),
                 time_ns,
                 data,

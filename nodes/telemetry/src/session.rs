@@ -24,7 +24,7 @@ use crate::{Value, clip, hash, status};
 const MAX_LATE_MS: i64 = 10 * 60_000;
 const MAX_EARLY_MS: i64 = 60_000;
 const MAX_EMPTY_ENVIRONMENTS: usize = 16;
-const MAX_NAME_BYTES: usize = 160;
+pub const MAX_NAME_BYTES: usize = 160;
 
 /// The flags and environments that the sender may report on.
 pub trait Catalog {
@@ -68,7 +68,7 @@ pub struct Scope<'a> {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Receipt {
     pub rejected: u64,
-    /// The problems with their counts; empty without any.
+    /// The problems with their counts, and the first item that could not be read; empty without any.
     pub warning: String,
 }
 
@@ -163,6 +163,7 @@ pub enum Portion {
 pub struct Outcome {
     pub rejected: u64,
     pub problems: BTreeMap<String, u64>,
+    first_unreadable: Option<String>,
 }
 
 impl Outcome {
@@ -172,9 +173,14 @@ impl Outcome {
             .iter()
             .map(|(problem, count)| format!("{problem}: {count}"))
             .collect();
+        let counts = problems.join(", ");
+
         Receipt {
             rejected: self.rejected,
-            warning: problems.join(", "),
+            warning: match self.first_unreadable {
+                Some(first) => format!("{counts}; {first}"),
+                None => counts,
+            },
         }
     }
 }
@@ -182,6 +188,8 @@ impl Outcome {
 pub struct Session<'a> {
     pub scope: &'a Scope<'a>,
     pub portion: Portion,
+    /// The place and the flaw of the first item that the decoder left out.
+    pub first_unreadable: Option<String>,
     buffer: &'a Mutex<Buffer>,
     streams: &'a mut Streams,
     traces: &'a mut Traces,
@@ -218,6 +226,7 @@ impl<'a> Session<'a> {
         Self {
             scope,
             portion: Portion::Joined,
+            first_unreadable: None,
             buffer,
             streams,
             traces,
@@ -241,6 +250,7 @@ impl<'a> Session<'a> {
             problems: problems
                 .map(|(problem, count)| (problem.to_owned(), count))
                 .collect(),
+            first_unreadable: self.first_unreadable,
         }
     }
 
@@ -348,6 +358,18 @@ impl<'a> Session<'a> {
             environment,
             result.map_or_else(Dropped::as_str, |()| "accepted"),
         );
+    }
+
+    /// Counts a point that the decoder left out. A span may have been a request, so it always counts as a loss.
+    pub fn reject_unreadable(&mut self, name: &str, resource: &Attributes<'_>, is_span: bool) {
+        let named = self.environment(resource);
+        let Some(environment) = self.known(named) else {
+            return self.reject_environment();
+        };
+
+        self.reject(Dropped::Invalid);
+        self.report_loss(named, name, resource, Loss::Unusable, is_span);
+        self.count_result(environment, Dropped::Invalid.as_str());
     }
 
     fn reject(&mut self, reason: Dropped) {

@@ -13,8 +13,8 @@ use crate::attributes::{Attributes, FLAG_PREFIX};
 use crate::labels::{id, mix_all};
 use crate::session::{Data, Dropped, Session};
 use crate::traces::{Joining, is_in_sample, trace_hash};
-use crate::wire::{MAX_ELEMENTS, RECORD_ELEMENTS};
-use crate::{Error, sampling};
+use crate::wire::{MAX_ELEMENTS, RECORD_ELEMENTS, with_text_repaired};
+use crate::{Error, Signal, sampling};
 
 const MAX_FLAG_EVENTS: usize = 1_024;
 
@@ -89,7 +89,7 @@ fn text(bytes: &[u8]) -> Result<&str, Fault> {
     str::from_utf8(bytes).map_err(|_| Fault::NotText)
 }
 
-/// The text of an `AnyValue`. Lists, maps and bytes have none.
+/// The text of an `AnyValue`. Lists, maps, bytes and numbers that are not finite have none.
 #[inline]
 fn any_value(mut bytes: &[u8]) -> Result<Option<Cow<'_, str>>, Fault> {
     let mut value = None;
@@ -99,7 +99,10 @@ fn any_value(mut bytes: &[u8]) -> Result<Option<Cow<'_, str>>, Fault> {
             (2, Field::Varint(0)) => Some(Cow::Borrowed("false")),
             (2, Field::Varint(_)) => Some(Cow::Borrowed("true")),
             (3, Field::Varint(number)) => Some((number as i64).to_string().into()),
-            (4, Field::Fixed64(bits)) => Some(f64::from_bits(bits).to_string().into()),
+            (4, Field::Fixed64(bits)) => {
+                let number = f64::from_bits(bits);
+                number.is_finite().then(|| number.to_string().into())
+            }
             (5..=7, Field::Bytes(_)) => None,
             (1..=7, _) => return Err(Fault::WrongType),
             _ => value,
@@ -368,7 +371,18 @@ fn put_group(resource: &[&[u8]], spans: &[&Span<'_>], out: &mut Vec<u8>) {
 pub struct Batch<'a>(Vec<Group<'a>>);
 
 impl<'a> Batch<'a> {
-    pub fn decode(bytes: &'a [u8]) -> Result<Self, Error> {
+    /// If the request has broken text, the batch borrows from a repaired copy, which is put into `repaired`.
+    pub fn decode(bytes: &'a [u8], repaired: &'a mut Vec<u8>) -> Result<Self, Error> {
+        match Self::decode_strictly(bytes) {
+            Err(Fault::NotText) => {
+                *repaired = with_text_repaired(Signal::Traces, bytes, Fault::NotText.into())?;
+                Ok(Self::decode_strictly(repaired)?)
+            }
+            decoded => Ok(decoded?),
+        }
+    }
+
+    fn decode_strictly(bytes: &'a [u8]) -> Result<Self, Fault> {
         let mut decoder = Decoder::default();
         let mut groups = Vec::new();
         for_each(bytes, 1, |group| {

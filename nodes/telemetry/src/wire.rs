@@ -9,10 +9,10 @@ use opentelemetry_proto::tonic::collector::metrics::v1::{
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use prost::Message;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use crate::Receipt;
+use crate::json::{Request, Unreadable};
+use crate::{Receipt, layouts};
 
 /// Maximum size of a request after decompression.
 pub const MAX_REQUEST_BYTES: usize = 16 << 20;
@@ -22,6 +22,8 @@ pub const MAX_ELEMENTS: usize = 1_000_000;
 pub const RECORD_ELEMENTS: usize = 4;
 /// prost rejects deeper messages.
 const MAX_DEPTH: usize = 100;
+/// A decoder's message may quote the request.
+pub const MAX_CAUSE_BYTES: usize = 300;
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Error {
@@ -34,7 +36,22 @@ pub enum Error {
 }
 
 pub fn malformed(error: impl ToString) -> Error {
-    Error::Malformed(crate::clip(&error.to_string(), 300).to_owned())
+    Error::Malformed(crate::clip(&error.to_string(), MAX_CAUSE_BYTES).to_owned())
+}
+
+/// The limit applies after decompression, and again after a repair.
+pub fn within_limit<B: AsRef<[u8]>>(body: B) -> Result<B, Error> {
+    if body.as_ref().len() > MAX_REQUEST_BYTES {
+        Err(Error::TooLarge)
+    } else {
+        Ok(body)
+    }
+}
+
+/// A Protobuf request that its decoder has refused, with its broken text replaced. It returns the refusal if the text was not the flaw.
+pub fn with_text_repaired(signal: Signal, body: &[u8], refusal: Error) -> Result<Vec<u8>, Error> {
+    let repaired = featureops_values::protobuf::repaired(body, layouts::Message::request(signal));
+    within_limit(repaired.ok_or(refusal)?)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -88,34 +105,6 @@ fn elements(mut bytes: &[u8], depth: usize, record_depth: usize) -> usize {
     count
 }
 
-/// Protobuf's JSON leaves out empty lists and unset values, but the decoder requires them.
-fn fill_empty_values(node: &mut Value) {
-    match node {
-        Value::Array(items) => items.iter_mut().for_each(fill_empty_values),
-        Value::Object(fields) => {
-            for (name, field) in fields.iter_mut() {
-                match (
-                    name.as_str(),
-                    field.as_object().is_some_and(serde_json::Map::is_empty),
-                ) {
-                    ("arrayValue" | "kvlistValue", true) => *field = json!({"values": []}),
-                    ("value" | "body", true) => *field = json!({"stringValue": ""}),
-                    ("values", _) => {
-                        let items = field.as_array_mut().into_iter().flatten();
-                        items
-                            .filter(|item| **item == json!({}))
-                            .for_each(|item| *item = json!({"stringValue": ""}));
-                    }
-                    _ => {}
-                }
-
-                fill_empty_values(field);
-            }
-        }
-        _ => {}
-    }
-}
-
 impl Format {
     pub(crate) fn decompress(self, body: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
         let plain = match self.compression {
@@ -139,24 +128,29 @@ impl Format {
             }
         };
 
-        if plain.len() > MAX_REQUEST_BYTES {
-            Err(Error::TooLarge)
-        } else {
-            Ok(plain)
-        }
+        within_limit(plain)
     }
 
     /// Traces as plain protobuf, which is the one form that their decoder reads.
-    pub(crate) fn traces(self, body: &[u8]) -> Result<Cow<'_, [u8]>, Error> {
+    pub(crate) fn traces(self, body: &[u8]) -> Result<(Cow<'_, [u8]>, Unreadable), Error> {
         let plain = self.decompress(body)?;
         if !self.json {
-            return Ok(plain);
+            return Ok((plain, Unreadable::default()));
         }
-        let request: ExportTraceServiceRequest = self.decode_otlp(&plain)?;
-        Ok(request.encode_to_vec().into())
+        let (request, unreadable) = crate::json::decode::<ExportTraceServiceRequest>(&plain)?;
+        Ok((request.encode_to_vec().into(), unreadable))
     }
 
     pub(crate) fn decode_protobuf<T: Message + Default>(self, body: &[u8]) -> Result<T, Error> {
+        match self.decode_strictly(body) {
+            Err(refusal @ Error::Malformed(_)) => {
+                self.decode_strictly(&with_text_repaired(self.signal, body, refusal)?)
+            }
+            decoded => decoded,
+        }
+    }
+
+    fn decode_strictly<T: Message + Default>(self, body: &[u8]) -> Result<T, Error> {
         let record_depth = match self.signal {
             Signal::Metrics => 4,
             Signal::Logs | Signal::Traces => 2,
@@ -168,27 +162,11 @@ impl Format {
         T::decode(body).map_err(malformed)
     }
 
-    pub(crate) fn decode_otlp<T: Message + Default + DeserializeOwned>(
-        self,
-        body: &[u8],
-    ) -> Result<T, Error> {
-        if !self.json {
-            self.decode_protobuf(body)
-        } else if body
-            .iter()
-            .filter(|byte| matches!(byte, b'{' | b'[' | b','))
-            .count()
-            > MAX_ELEMENTS
-        {
-            Err(Error::TooLarge)
-        } else if body.trim_ascii() == b"{}" {
-            Ok(T::default())
+    pub(crate) fn decode_otlp<T: Request>(self, body: &[u8]) -> Result<(T, Unreadable), Error> {
+        if self.json {
+            crate::json::decode(body)
         } else {
-            serde_json::from_slice(body).or_else(|error| {
-                let mut document = serde_json::from_slice(body).map_err(malformed)?;
-                fill_empty_values(&mut document);
-                serde_json::from_str(&document.to_string()).map_err(|_| malformed(error))
-            })
+            Ok((self.decode_protobuf(body)?, Unreadable::default()))
         }
     }
 

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::json::Unreadable;
 use crate::labels::{id, mix_all};
 use crate::session::{Outcome, Portion, Session};
 use crate::spans::Batch;
@@ -33,7 +34,11 @@ pub struct ForLeader {
 }
 
 /// The other spans of a batch.
-pub struct Rest(Vec<u8>);
+pub struct Rest {
+    /// An OTLP request, compressed with Snappy.
+    spans: Vec<u8>,
+    unreadable: Unreadable,
+}
 
 /// The leader's answer.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -60,12 +65,14 @@ impl Collector {
         &self,
         scope: &Scope<'_>,
         encoded: &[u8],
+        unreadable: &Unreadable,
         batch: u64,
     ) -> Result<(Outcome, bool), Error> {
         // Decoding under the lock bounds memory to one decoded request.
         let mut senders = self.senders.lock();
         let (streams, _, traces) = &mut *senders;
-        let spans = Batch::decode(encoded)?;
+        let mut repaired = Vec::new();
+        let spans = Batch::decode(encoded, &mut repaired)?;
         let is_fixed = scope.is_environment_fixed.into();
         let key = mix_all([batch, id(scope.environment), is_fixed]);
         let is_repeated = traces.batches.contains(key);
@@ -77,6 +84,7 @@ impl Collector {
             Portion::Joined
         };
         spans.record(&mut session);
+        unreadable.report(&mut session, Signal::Traces);
         let outcome = session.finish();
 
         // Rejected spans get another chance.
@@ -92,7 +100,8 @@ impl Collector {
         format: Format,
         body: &[u8],
     ) -> Result<Receipt, Error> {
-        let (outcome, _) = self.record_batch(scope, &format.traces(body)?, id(body))?;
+        let (encoded, unreadable) = format.traces(body)?;
+        let (outcome, _) = self.record_batch(scope, &encoded, &unreadable, id(body))?;
         Ok(outcome.receipt())
     }
 
@@ -101,8 +110,9 @@ impl Collector {
     /// # Errors
     /// The body is too large or malformed.
     pub fn divide(format: Format, body: &[u8], one_in: u32) -> Result<(ForLeader, Rest), Error> {
-        let encoded = format.traces(body)?;
-        let [spans, rest] = Batch::decode(&encoded)?
+        let (encoded, unreadable) = format.traces(body)?;
+        let mut repaired = Vec::new();
+        let [spans, rest] = Batch::decode(&encoded, &mut repaired)?
             .divide(one_in)
             .map(|part| snap::raw::Encoder::new().compress_vec(&part));
         let for_leader = ForLeader {
@@ -110,7 +120,11 @@ impl Collector {
             batch: id(body),
             one_in,
         };
-        Ok((for_leader, Rest(rest.map_err(malformed)?)))
+        let rest = Rest {
+            spans: rest.map_err(malformed)?,
+            unreadable,
+        };
+        Ok((for_leader, rest))
     }
 
     /// Adds the spans that another node has sent to their traces.
@@ -131,8 +145,8 @@ impl Collector {
             });
         }
 
-        let encoded = PACKED.traces(&sent.spans)?;
-        let (outcome, is_repeated) = self.record_batch(scope, &encoded, sent.batch)?;
+        let (encoded, unreadable) = PACKED.traces(&sent.spans)?;
+        let (outcome, is_repeated) = self.record_batch(scope, &encoded, &unreadable, sent.batch)?;
         Ok(Joined {
             is_taken: true,
             one_in: needed(),
@@ -147,10 +161,11 @@ impl Collector {
     /// # Errors
     /// None for the result of [`Self::divide`].
     pub fn finish(&self, scope: &Scope<'_>, rest: &Rest, joined: Joined) -> Result<Receipt, Error> {
-        let encoded = PACKED.traces(&rest.0)?;
+        let encoded = PACKED.decompress(&rest.spans)?;
         let mut senders = self.senders.lock();
         let (streams, _, traces) = &mut *senders;
-        let spans = Batch::decode(&encoded)?;
+        let mut repaired = Vec::new();
+        let spans = Batch::decode(&encoded, &mut repaired)?;
 
         let mut session = Session::new(scope, &self.buffer, streams, traces);
         session.portion = if joined.is_repeated {
@@ -159,6 +174,7 @@ impl Collector {
             Portion::Rest
         };
         spans.record(&mut session);
+        rest.unreadable.report(&mut session, Signal::Traces);
 
         let mut outcome = session.finish();
         outcome.rejected += joined.rejected;
