@@ -129,6 +129,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".featureops.v1.Split.hashing");
     config.boxed(".featureops.v1.Schedule.intent");
     config.boxed(".featureops.v1.GuardInputs.completed_stage");
+    config.boxed(".featureops.v1.OverallOutcome.earlier_result");
+
+    // Older and rejected records have none.
+    config.boxed(".featureops.v1.AuditRecord.facts");
 
     // Shared by the copies of State that snapshots are written from.
     config.bytes([".featureops.log.v1.FlagHistoryRecord.versions"]);

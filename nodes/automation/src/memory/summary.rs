@@ -9,12 +9,11 @@ use featureops_proto::v1::{
 };
 use featureops_state::{DueSummary, State};
 use featureops_text::format::key_of;
-use featureops_text::internal::outcome::{all_users, deciding_phase, phase_users};
 use featureops_text::results::fallback;
 use prost::Message as _;
 
 use crate::insights::result_users::ResultUsers;
-use crate::insights::{Material, question};
+use crate::insights::{Material, overall, question};
 
 const MAX_VALUE_BYTES: usize = 2 << 10;
 
@@ -169,12 +168,10 @@ pub(super) fn describe(
     let result = summary.analysis.as_ref().map(fallback::of_analysis);
     let result = result.unwrap_or_default();
     let mut described = outcome::of_summary(&summary, &result);
-    described.users = all_users(&result, described.users);
 
-    if let (Some(experiment), Some(analysis)) = (&summary.experiment, &summary.analysis)
-        && let Some(phase) = deciding_phase(experiment, &result, &analysis.earlier_phases)
-    {
-        described.users = phase_users(phase);
+    if let (Some(experiment), Some(analysis)) = (&summary.experiment, &summary.analysis) {
+        let earlier = &analysis.earlier_phases;
+        described.users = overall::of(experiment, &result, earlier, described.users).users;
     }
     described
 }

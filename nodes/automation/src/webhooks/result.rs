@@ -18,7 +18,7 @@ static DESCRIPTOR: LazyLock<Option<MessageDescriptor>> = LazyLock::new(|| {
         .get_message_by_name("featureops.v1.ExperimentResult")
 });
 
-/// The result that belongs in the event, if any.
+/// The result that belongs in the event, if any. It is that of the experiment's deciding phase.
 pub(super) fn of(
     state: &State,
     environment: &str,
@@ -33,7 +33,7 @@ pub(super) fn of(
         }
         _ => return None,
     };
-    crate::insights::result(state, environment, key_of(&experiment))
+    crate::insights::overall::result(state, environment, key_of(&experiment))
 }
 
 /// The summary, followed by the reading and the headline.

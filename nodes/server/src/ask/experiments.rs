@@ -11,7 +11,7 @@ use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::{self, Experiment};
 use featureops_text::format::{Decimals::UpTo, count_text, digits, percent};
 use featureops_text::internal::hints::note as hinted_note;
-use featureops_text::internal::outcome::{all_users, deciding_phase, deciding_phase_text};
+use featureops_text::internal::outcome::deciding_text;
 use featureops_text::internal::result;
 use featureops_text::results::fallback;
 use featureops_text::words;
@@ -121,17 +121,14 @@ fn result_hints(result: &v1::ExperimentResult, findings: &[v1::HygieneFinding]) 
     hints
 }
 
-fn findings(
-    experiment: &Experiment,
-    analysis: &v1::ExperimentAnalysis,
-    hints: &mut Vec<String>,
-) -> Vec<String> {
+fn findings(analysis: &v1::ExperimentAnalysis, hints: &mut Vec<String>) -> Vec<String> {
     let found = fallback::of_analysis(analysis);
     hints.extend(result_hints(&found, &analysis.hygiene));
 
     let in_ledger: u64 = analysis.arms.iter().map(|arm| arm.units).sum();
-    let users: Vec<String> = match all_users(&found, in_ledger) {
-        all if all > in_ledger => vec![count_text(all)],
+    let outcome = analysis.outcome.as_ref();
+    let users: Vec<String> = match outcome.map(|outcome| outcome.last_phase_users) {
+        Some(all) if all > in_ledger => vec![count_text(all)],
         _ => analysis
             .arms
             .iter()
@@ -139,8 +136,7 @@ fn findings(
             .collect(),
     };
 
-    let phase = deciding_phase(experiment, &found, &analysis.earlier_phases);
-    let mut lines = Vec::from_iter(phase.map(deciding_phase_text));
+    let mut lines = Vec::from_iter(deciding_text(outcome).map(str::to_owned));
     lines.extend((!users.is_empty()).then(|| format!("Users: {}", users.join(", "))));
     lines.extend(result::lines(&found, analysis.log_time));
 
@@ -328,7 +324,7 @@ pub async fn report(
     let mut lines = vec![format!("{key} is {}.", heading(&experiment))];
     let mut items = match experiment.start_time {
         None => vec!["It has not started, so it has no results.".to_owned()],
-        Some(_) => findings(&experiment, &analysis(caller, key).await?, hints),
+        Some(_) => findings(&analysis(caller, key).await?, hints),
     };
 
     match experiment.start_time {

@@ -228,7 +228,7 @@ fn ship(caller: &Caller, step: &Step, analysis: &v1::ExperimentAnalysis) -> Plan
             .then(|| format!("The results do not show that {variant} has won.")),
     );
 
-    let judged = shipping_result(&result, &analysis.earlier_phases);
+    let judged = shipping_result(analysis.outcome.as_ref(), &result);
     notes.extend(caution(&judged, &variant).map(|caution| {
         format!(
             "{}: {}",

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use featureops_api::rpc::experiment_service_server::ExperimentService;
 use featureops_automation::insights::hygiene::add_to_result;
-use featureops_automation::insights::{hygiene, obstacles, status};
+use featureops_automation::insights::{hygiene, obstacles, overall, status};
 use featureops_automation::memory::losses;
 use featureops_automation::results::freshen;
 use featureops_core::definition::experiment as definition;
@@ -369,10 +369,11 @@ impl ExperimentService for Experiments {
                 let gathered = traffic(&host, &environment, &id).await;
                 let status = annotate(&host, &gathered, &environment, status);
 
-                // Log time and position move by themselves; only a change of the rest is news.
+                // Log time and position move by themselves; only a change of the rest is news. The outcome follows from the rest.
                 let mut quiet = ExperimentStatus {
                     log_time: None,
                     position: String::new(),
+                    outcome: None,
                     ..status.clone()
                 };
 
@@ -414,7 +415,7 @@ pub(super) async fn traffic(host: &Host, environment: &str, id: &str) -> Gathere
     .await
 }
 
-/// Adds the findings that come from the nodes' sampled users and sync clients.
+/// Adds the findings that come from the nodes' sampled users and sync clients, and then the outcome.
 fn annotate(
     host: &Host,
     gathered: &Gathered,
@@ -424,5 +425,6 @@ fn annotate(
     let status = hygiene::annotate_status_with(host, gathered, environment, status);
     let mut status = in_process::annotate_with(host, gathered, environment, status);
     add_to_result(&status.hygiene, status.result.as_mut());
+    overall::add_to_status(&mut status);
     status
 }

@@ -12,7 +12,9 @@ use std::time::Duration;
 use featureops_analysis::live::Question;
 use featureops_api::rpc::insights_server::Insights;
 use featureops_automation::insights::draft::check;
-use featureops_automation::insights::{Material, Print, hygiene, inside, obstacles, question};
+use featureops_automation::insights::{
+    Material, Print, hygiene, inside, obstacles, overall, question,
+};
 use featureops_automation::results::{freshen, refresh_for_analysis};
 use featureops_core::limits::WATCHES_MAX;
 use featureops_core::refusal;
@@ -103,7 +105,16 @@ impl Asked {
             &self.id,
             &mut answer,
         );
+        self.add_outcome(&mut answer);
         Ok((ExperimentAnalysis { stale, ..answer }, print, over))
+    }
+
+    fn add_outcome(&self, answer: &mut ExperimentAnalysis) {
+        let replica = &self.host.replica;
+        let experiment = replica.read(|state| state.experiment(&self.environment, &self.id));
+        if let Some(experiment) = experiment {
+            overall::add_to_analysis(&experiment, answer);
+        }
     }
 
     /// Answers again whenever the counts have changed, until the experiment is over or nobody reads.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use featureops_api::rpc::summary_service_server::SummaryService;
+use featureops_automation::insights::overall;
 use featureops_automation::memory;
 use featureops_automation::memory::query::{self, Reader, Sees};
 use featureops_core::access::grant::{check, granted};
@@ -28,7 +29,12 @@ pub struct Summaries(pub Arc<Host>);
 impl Summaries {
     fn up_to_date(&self, environment: &str, summary: ExperimentSummary) -> ExperimentSummary {
         let replica = &self.0.replica;
-        replica.read(|state| memory::summary::up_to_date(state, environment, summary))
+        let mut summary =
+            replica.read(|state| memory::summary::up_to_date(state, environment, summary));
+        if let (Some(experiment), Some(analysis)) = (&summary.experiment, &mut summary.analysis) {
+            overall::add_to_analysis(experiment, analysis);
+        }
+        summary
     }
 }
 

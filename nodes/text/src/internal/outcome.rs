@@ -21,7 +21,7 @@ pub fn deciding_result<'r>(
 ) -> &'r ExperimentResult {
     outcome
         .filter(|outcome| outcome.earlier_decides)
-        .and_then(|outcome| outcome.earlier_result.as_ref())
+        .and_then(|outcome| outcome.earlier_result.as_deref())
         .unwrap_or(last)
 }
 
@@ -43,7 +43,7 @@ pub fn shipping_result(
         return last.clone();
     };
 
-    let mut result = outcome.earlier_result.as_ref().unwrap_or(last).clone();
+    let mut result = outcome.earlier_result.as_deref().unwrap_or(last).clone();
     for variant in &mut result.variants {
         let text = format!("{} {}", outcome.earlier_text, variant.text);
         text.trim_end().clone_into(&mut variant.text);
