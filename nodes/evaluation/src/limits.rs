@@ -38,7 +38,9 @@ pub const MAX_SEGMENT_LEVELS: usize = 16;
 pub const MAX_SEGMENTS_ASKED: usize = 256;
 /// Units of a flag that are forced to a variant.
 pub const MAX_FORCED: usize = 1_000;
-/// Levels of a variant's value: a scalar has one, `{"a": 1}` two.
+/// Objects and lists within each other in a value that is written.
+pub(crate) const MAX_NESTING: usize = 30;
+/// Levels of a stored variant's value: a scalar has one, `{"a": 1}` two.
 pub const MAX_DEPTH: usize = 32;
 /// Bytes of a variant's name or a rule's id.
 pub const MAX_NAME_BYTES: usize = 128;

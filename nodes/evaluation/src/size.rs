@@ -1,12 +1,15 @@
 //! Checks a definition's size, the depth of its values and its numbers, before anything is copied.
 
+use std::collections::BTreeMap;
+use std::fmt::Display;
+
 use featureops_proto::v1::{self, rule};
 use prost_types::Value;
 use prost_types::value::Kind;
 
 use crate::limits;
 use crate::number::is_lossless;
-use crate::refusal::{Outcome, refused};
+use crate::refusal::{CompileError, Outcome, refused};
 
 const MAX_DISPLAY_NAME_BYTES: usize = 128;
 
@@ -68,6 +71,56 @@ pub(crate) fn check_size(flag: &v1::Flag) -> Outcome<usize> {
     Ok(bytes)
 }
 
+/// Checks the nesting of the values that a write adds or changes.
+///
+/// Earlier releases stored slightly deeper ones. Those pass while they stay as they are, so that their flag can be turned off.
+///
+/// # Errors
+/// A new value has more than 30 objects or lists within each other.
+pub fn check_nesting(flag: &v1::Flag, stored: Option<&v1::Flag>) -> Result<(), CompileError> {
+    let stored_variants = stored.map(|stored| &stored.variants);
+    check_new_values("variants", &flag.variants, stored_variants)?;
+
+    let Some(metadata) = &flag.metadata else {
+        return Ok(());
+    };
+    let stored_metadata = stored.and_then(|stored| stored.metadata.as_ref());
+    let stored_fields = stored_metadata.map(|metadata| &metadata.fields);
+    check_new_values("metadata", &metadata.fields, stored_fields)
+}
+
+fn check_new_values(
+    field: &str,
+    values: &BTreeMap<String, Value>,
+    stored: Option<&BTreeMap<String, Value>>,
+) -> Outcome<()> {
+    for (name, value) in values {
+        let stored_value = stored.and_then(|stored| stored.get(name));
+        if nests_beyond(value, limits::MAX_NESTING) && stored_value != Some(value) {
+            return too_deep(format_args!("{field}[{name}]"));
+        }
+    }
+    Ok(())
+}
+
+fn nests_beyond(value: &Value, levels: usize) -> bool {
+    let is_too_deep = |inner: &Value| nests_beyond(inner, levels - 1);
+    match &value.kind {
+        Some(Kind::ListValue(list)) => levels == 0 || list.values.iter().any(is_too_deep),
+        Some(Kind::StructValue(object)) => levels == 0 || object.fields.values().any(is_too_deep),
+        _ => false,
+    }
+}
+
+pub(crate) fn too_deep<T>(path: impl Display) -> Outcome<T> {
+    let max = limits::MAX_NESTING;
+    refused(
+        path,
+        "",
+        format_args!("has more than {max} levels; flatten it"),
+    )
+}
+
 /// The bytes of a row of conditions at a path.
 pub(crate) fn weigh_conditions(
     conditions: &[v1::Condition],
@@ -91,12 +144,7 @@ pub(crate) fn weigh_conditions(
 /// A value's bytes: its text, and 16 for every value in it.
 fn weigh(value: &Value, depth: usize, path: &dyn Fn() -> String) -> Outcome<usize> {
     if depth > limits::MAX_DEPTH {
-        let max = limits::MAX_DEPTH;
-        return refused(
-            path(),
-            depth,
-            format_args!("values have at most {max} levels; flatten the object"),
-        );
+        return too_deep(path());
     }
 
     let inner = match &value.kind {

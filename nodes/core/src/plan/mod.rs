@@ -158,6 +158,7 @@ pub fn checked_write(wanted: Wanted<'_>, current: &Current) -> Result<Flag, Stat
 
 fn check(write: &Flag, current: &Current) -> Result<(), Status> {
     featureops_evaluation::check(write, &current.environment)
+        .and_then(|()| featureops_evaluation::internal::check_nesting(write, current.flag.as_ref()))
         .map_err(refusal::uncompiled("flag"))?;
     Ok(())
 }

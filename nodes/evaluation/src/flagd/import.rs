@@ -8,7 +8,8 @@
 //! | no `flags`, or a flag that is not an object | rejected: a typo would otherwise import an empty set |
 //! | `state` missing or invalid | a warning; the flag is enabled, as in flagd |
 //! | `targeting` that is not an object, unknown keys, unusual metadata types | a warning; kept if the flag has a field for it |
-//! | `targeting` that does not compile | a warning; the flag evaluates to PARSE_ERROR |
+//! | `targeting` with flagd's operator `resolve` | rejected: it works in flagd, and would fail here |
+//! | other `targeting` that does not compile | a warning; the flag evaluates to PARSE_ERROR |
 //! | a duplicate key | a warning; the last one wins |
 //!
 //! Targeting and shared rules are stored as text, with normalized whitespace and integers without a decimal
@@ -27,7 +28,7 @@ use super::document::{self, Path};
 use super::value;
 use crate::evaluate::type_of;
 use crate::refusal::{CompileError, Outcome, refused, within};
-use crate::size::check_size;
+use crate::size::{check_nesting, check_size};
 use crate::{compile, limits};
 
 /// The contents of an imported document.
@@ -152,14 +153,24 @@ fn check_served(
     warnings: &mut Warnings,
 ) -> Outcome<()> {
     let key = Name::parse(&flag.name, Collection::Flags).map_or("", |name| name.id);
-    if let Err(error) = compile::check(flag, environment) {
-        return Err(CompileError {
-            path: format!("flags.{key}.{}", error.path),
-            ..error
-        });
+    let located = |error: CompileError| CompileError {
+        path: format!("flags.{key}.{}", error.path),
+        ..error
+    };
+    compile::check(flag, environment).map_err(located)?;
+    check_nesting(flag, None).map_err(located)?;
+
+    let issues = compile::issues(flag, environment);
+    let is_resolve =
+        |issue: &&CompileError| issue.value == "resolve" && issue.path.ends_with(".resolve");
+    if let Some(issue) = issues.iter().find(is_resolve) {
+        let fix = "uses flagd's operator 'resolve', which featureops does not support; return the variant's name instead";
+        return refused(&issue.path, "", fix).map_err(located);
     }
-    for (path, message) in compile::warnings(flag, environment)
-        .into_iter()
+
+    for (path, message) in issues
+        .iter()
+        .map(compile::warning)
         .chain(super::bucketing_warnings(flag, environment))
     {
         warnings.add(format_args!("flags.{key}.{path}"), message);

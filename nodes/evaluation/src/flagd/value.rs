@@ -10,17 +10,13 @@ use super::document::Path;
 use crate::limits;
 use crate::number::{MAX_SAFE_INTEGER, is_lossless};
 use crate::refusal::{Outcome, refused};
+use crate::size::too_deep;
 
 /// Converts a JSON value. Rejects a number that a double cannot represent, since clients would be served a
 /// different one.
 pub(super) fn from_json(json: Json, path: Path<'_>, depth: usize) -> Outcome<Value> {
     if depth > limits::MAX_DEPTH {
-        let max = limits::MAX_DEPTH;
-        return refused(
-            path,
-            depth,
-            format_args!("values have at most {max} levels; flatten the object"),
-        );
+        return too_deep(path);
     }
 
     let kind = match json {

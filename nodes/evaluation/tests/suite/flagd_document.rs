@@ -276,6 +276,43 @@ fn what_cannot_be_stored_is_rejected_with_its_path() {
 }
 
 #[test]
+fn a_flag_that_uses_resolve_is_rejected_and_a_stored_one_still_compiles() {
+    let document = |targeting: &Json| {
+        let flag = json!({"state": "ENABLED", "variants": {"on": true}, "targeting": targeting});
+        let shared = json!({"launch": {"resolve": ["on"]}});
+        json!({"flags": {"f": flag}, "$evaluators": shared}).to_string()
+    };
+    let direct = json!({"if": [{"var": "beta"}, {"resolve": ["on"]}, null]});
+    for targeting in [&direct, &json!({"$ref": "launch"})] {
+        let said = refusal(&document(targeting));
+        assert!(said.starts_with("flags.f.targeting"), "{said}");
+        assert!(said.contains("operator 'resolve'"), "{said}");
+    }
+
+    let named_alike = json!({"if": [{"var": "resolve"}, "resolve", null]});
+    let mut read = taken_in(&document(&named_alike));
+    let mut stored = read.flags.remove(0);
+    stored.targeting = direct.to_string();
+    assert!(featureops_evaluation::compile(&stored, &read.environment).is_ok());
+}
+
+#[test]
+fn a_value_is_imported_with_up_to_30_levels() {
+    let document = |levels: usize| {
+        let value = format!("{}1{}", "[".repeat(levels), "]".repeat(levels));
+        format!(r#"{{"flags": {{"f": {{"state": "ENABLED", "variants": {{"a": {value}}}}}}}}}"#)
+    };
+    assert_eq!(taken_in(&document(30)).flags.len(), 1);
+    for levels in [31, 32, 40] {
+        let said = refusal(&document(levels));
+        assert!(
+            said.ends_with("has more than 30 levels; flatten it"),
+            "{said}"
+        );
+    }
+}
+
+#[test]
 fn what_the_schema_does_not_know_only_warns() {
     let document = r#"{
         "flags": {

@@ -1,5 +1,6 @@
 //! The definitions that a write rejects, and each error's path, value and fix.
 
+use featureops_evaluation::internal::check_nesting;
 use featureops_evaluation::{check, limits};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
@@ -149,7 +150,7 @@ fn a_rejection_names_path_value_and_fix() {
                 Value::from(vec![Value::from(f64::INFINITY)]),
             ));
         }),
-        ("variants[deep]", "33", "at most 32 levels", |flag| {
+        ("variants[deep]", "", "more than 30 levels", |flag| {
             drop(flag.variants.insert("deep".to_owned(), nested(33)))
         }),
         ("flag", "", "at most 262144 bytes", |flag| {
@@ -393,6 +394,26 @@ fn the_bounds_themselves_are_accepted() {
         check(&objects, &featureops_proto::v1::Environment::default()),
         Ok(())
     );
+}
+
+#[test]
+fn a_write_may_keep_a_value_of_31_levels_but_not_add_one() {
+    // The innermost value is a number.
+    let with_objects = |objects: usize| Flag {
+        variants: [("deep".to_owned(), nested(objects + 1))].into(),
+        ..good()
+    };
+    assert_eq!(check_nesting(&with_objects(30), None), Ok(()));
+
+    let error = check_nesting(&with_objects(31), Some(&with_objects(30))).unwrap_err();
+    assert_eq!(error.path, "variants[deep]");
+    assert_eq!(error.message, "has more than 30 levels; flatten it");
+
+    let turned_off = Flag {
+        disabled: true,
+        ..with_objects(31)
+    };
+    assert_eq!(check_nesting(&turned_off, Some(&with_objects(31))), Ok(()));
 }
 
 /// A flag without a safe variant can be tripped, and then serves no variant.

@@ -306,6 +306,7 @@ fn write(
     let current = Current::of(state, environment, &schedule.flag);
     let flag = plan::scheduled(change, &current)?.prevailing()?.write;
     featureops_evaluation::check(&flag, &current.environment)
+        .and_then(|()| featureops_evaluation::internal::check_nesting(&flag, current.flag.as_ref()))
         .map_err(refusal::uncompiled("schedule.change.flag"))?;
     let entry = caller::entry(
         author.clone(),

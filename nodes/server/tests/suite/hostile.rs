@@ -175,12 +175,14 @@ async fn deep_values_are_refused_before_they_cost_anything() {
         })
     };
 
-    // A scalar in `depth` levels, in the root: depth + 2 of at most 32.
+    // A scalar in `depth` levels, in the root: depth + 1 of at most 30 objects and lists.
     fixture.flags().set_flag(object(20)).await.unwrap();
-    fixture.flags().set_flag(object(30)).await.unwrap();
-    let refused = fixture.flags().set_flag(object(31)).await.unwrap_err();
+    fixture.flags().set_flag(object(29)).await.unwrap();
+    let refused = fixture.flags().set_flag(object(30)).await.unwrap_err();
     assert!(
-        refused.message().contains("at most 32 levels"),
+        refused
+            .message()
+            .contains("has more than 30 levels; flatten it"),
         "{}",
         refused.message()
     );

@@ -569,7 +569,7 @@ async fn the_deepest_values_survive_the_commands_that_copy_them() {
     }
 
     let scheduled = Flag {
-        metadata: objects(30),
+        metadata: objects(29),
         ..Flag::default()
     };
 

@@ -211,6 +211,7 @@ fn read_request(
         };
 
         featureops_evaluation::check(&flag, &read.environment).map_err(located)?;
+        featureops_evaluation::internal::check_nesting(&flag, None).map_err(located)?;
         read.flags.push(flag);
     }
 
