@@ -1,5 +1,7 @@
 //! Finds the experiment that a sentence names, and reads requests that draft, start or end one.
 
+use featureops_proto::internal::cut::Cut;
+
 use crate::Parser;
 use crate::catalog::{normalize, words};
 use crate::grammar::{Match, remove, take};
@@ -91,11 +93,7 @@ impl Parser {
         let [key] = keys.as_slice() else {
             return Err(format!(
                 "Which experiment do you mean: {}?",
-                keys.iter()
-                    .take(10)
-                    .map(|key| key.as_str())
-                    .collect::<Vec<_>>()
-                    .join(", ")
+                Cut::new(&keys, 10).joined(", ")
             ));
         };
 
@@ -164,18 +162,11 @@ impl Parser {
             return Ok(None);
         }
 
-        let known: Vec<&str> = self
-            .catalog
-            .metrics
-            .iter()
-            .take(10)
-            .map(String::as_str)
-            .collect();
-
+        let known = Cut::new(&self.catalog.metrics, 10);
         let [metric] = <[String; 1]>::try_from(metrics(&tokens)?).map_err(|_| {
             format!(
                 "Which metric decides? Add \"with METRIC as the metric\". There are: {}.",
-                known.join(", ")
+                known.joined(", ")
             )
         })?;
 

@@ -3,6 +3,8 @@
 //! The answer about a flag, experiment or segment is complete, so the kind only has to be roughly right.
 //! [`crate::coverage`] then reports the words that the answer does not cover.
 
+use featureops_proto::internal::cut::Cut;
+
 use crate::chat::{parts, sentence};
 use crate::grammar::{ASKED_SPELLING, Match, VOCABULARY, remove, take};
 use crate::lookup::{is_slip, runs};
@@ -519,13 +521,9 @@ impl Parser {
             );
 
             if keys.len() > 1 {
-                if keys.len() > MAX_EXPERIMENTS {
-                    let left_out = keys.split_off(MAX_EXPERIMENTS).len();
-                    keys.push(format!("and {left_out} more"));
-                }
                 return Err(format!(
                     "Which experiment do you mean: {}?",
-                    keys.join(", ")
+                    Cut::new(&keys, MAX_EXPERIMENTS).joined(", ")
                 ));
             }
         }

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
+use featureops_proto::internal::cut::Cut;
+
 use crate::Parser;
 use crate::catalog::{normalize, words};
 use crate::token::{Kind, Token};
@@ -335,16 +337,13 @@ impl Parser {
                 Err(format!("There is no metric \"{phrase}\". Create it first."))
             }
             _ => {
-                let names: Vec<&str> = metrics
+                let names = metrics
                     .iter()
-                    .filter(|metric| found.is_empty() || has_all(metric))
-                    .take(10)
-                    .map(String::as_str)
-                    .collect();
+                    .filter(|metric| found.is_empty() || has_all(metric));
 
                 Err(format!(
                     "Which metric is \"{phrase}\": {}?",
-                    names.join(", ")
+                    Cut::new(names, 10).joined(", ")
                 ))
             }
         }
