@@ -5,7 +5,7 @@
 use std::marker::PhantomData;
 
 use prost::bytes::{Buf as _, BufMut as _};
-use prost::{Message, Name};
+use prost::{DecodeError, Message, Name};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
@@ -16,7 +16,7 @@ pub fn decode<M: Name + Default>(bytes: &[u8]) -> Result<M, Status> {
     decode_within(bytes, crate::wire::usual_budget(bytes))
 }
 
-/// Decodes a message. A request may take `budget` bytes of memory.
+/// Decodes a message. A request may take `budget` bytes of memory. Broken text in an application's request becomes U+FFFD.
 ///
 /// # Errors
 /// It is malformed, or would take more.
@@ -24,7 +24,30 @@ pub fn decode_within<M: Name + Default>(bytes: &[u8], budget: usize) -> Result<M
     if bytes.len() > UNCHECKED_BYTES_MAX {
         crate::wire::check_budget(&M::full_name(), bytes, budget)?;
     }
-    M::decode(bytes).map_err(|error| Status::internal(error.to_string()))
+    M::decode(bytes).or_else(|error| {
+        let repaired = repair(&M::full_name(), bytes, budget, &error)?;
+        M::decode(repaired.as_slice()).map_err(|second_error| malformed(&second_error))
+    })
+}
+
+/// The bytes to decode in place of a request that failed with `error`.
+fn repair(
+    message_name: &str,
+    bytes: &[u8],
+    budget: usize,
+    error: &DecodeError,
+) -> Result<Vec<u8>, Status> {
+    let repaired = crate::wire::repaired(message_name, bytes).ok_or_else(|| malformed(error))?;
+    if !crate::wire::is_from_application(message_name) {
+        return Err(Status::invalid_argument(error.to_string()));
+    }
+    crate::wire::check_budget(message_name, &repaired, budget)?;
+    Ok(repaired)
+}
+
+/// The status that tonic gives any message that cannot be decoded.
+fn malformed(error: &DecodeError) -> Status {
+    Status::internal(error.to_string())
 }
 
 #[derive(Default)]

@@ -2,9 +2,10 @@
 //!
 //! An empty list element is two bytes on the wire and over a hundred in memory, so a limit on message size does not bound memory.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 
+use featureops_values::protobuf;
 use prost::Message as _;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -21,11 +22,14 @@ const MAP_BYTES: usize = 640;
 const ENTRY_FIELDS: usize = 6;
 /// prost rejects deeper messages.
 const DEPTH_MAX: usize = 100;
+/// The native services that take contexts and events. All of flagd's do.
+const APPLICATION_SERVICES: [&str; 3] = ["EvaluationService", "FactService", "TrackingService"];
 
 struct Field {
     name: String,
     repeated: bool,
     numeric: bool,
+    is_text: bool,
     /// An index into [`Schema::messages`].
     message: Option<usize>,
 }
@@ -38,6 +42,7 @@ struct Layout {
 struct Schema {
     messages: Vec<Layout>,
     requests: BTreeMap<String, usize>,
+    application_requests: BTreeSet<String>,
 }
 
 static SCHEMA: LazyLock<Schema> = LazyLock::new(Schema::new);
@@ -76,6 +81,14 @@ impl Schema {
             .flat_map(|file| &file.service)
             .flat_map(|service| &service.method);
 
+        let application_methods = files.iter().flat_map(|file| {
+            let is_flagd = file.package().starts_with("flagd.");
+            file.service
+                .iter()
+                .filter(move |service| is_flagd || APPLICATION_SERVICES.contains(&service.name()))
+                .flat_map(|service| &service.method)
+        });
+
         let request = |name: &str| Some((name.strip_prefix('.')?.to_owned(), *indexes.get(name)?));
         Self {
             messages: descriptors
@@ -84,6 +97,9 @@ impl Schema {
                 .collect(),
             requests: methods
                 .filter_map(|method| request(method.input_type()))
+                .collect(),
+            application_requests: application_methods
+                .map(|method| method.input_type().trim_start_matches('.').to_owned())
                 .collect(),
         }
     }
@@ -124,6 +140,7 @@ impl Layout {
                 name: field.name().to_owned(),
                 repeated: field.label() == Label::Repeated,
                 numeric: !matches!(field.r#type(), Type::String | Type::Bytes | Type::Message),
+                is_text: field.r#type() == Type::String,
                 message: indexes.get(field.type_name()).copied(),
             };
             (field.number().unsigned_abs(), layout)
@@ -213,6 +230,30 @@ impl Layout {
 
         Some(kept)
     }
+}
+
+impl protobuf::Layout for &'static Layout {
+    fn field(self, number: u32) -> protobuf::Field<Self> {
+        let Some(field) = self.fields.get(&number) else {
+            return protobuf::Field::Other;
+        };
+        match field.layout() {
+            Some(inner) => protobuf::Field::Message(inner),
+            None if field.is_text => protobuf::Field::Text,
+            None => protobuf::Field::Other,
+        }
+    }
+}
+
+/// Whether a request carries an application's contexts or events. Flawed values in those are repaired, and refused in all others.
+#[must_use]
+pub fn is_from_application(message_name: &str) -> bool {
+    SCHEMA.application_requests.contains(message_name)
+}
+
+/// The request with U+FFFD in place of its broken text. `None` if it has none, is malformed, or is a response.
+pub(crate) fn repaired(message_name: &str, bytes: &[u8]) -> Option<Vec<u8>> {
+    protobuf::repaired(bytes, SCHEMA.request(message_name)?)
 }
 
 /// The memory that an ordinary request may take once it is decoded.
