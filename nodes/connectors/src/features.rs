@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use featureops_values::json::quote_long_ids;
+use featureops_values::json;
 use futures_util::future::{BoxFuture, join_all};
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -67,20 +67,22 @@ impl Attribute {
     }
 
     fn decode(&self, bytes: &[u8]) -> Option<Value> {
-        let text = std::str::from_utf8(bytes)
-            .ok()
-            .filter(|text| text.len() <= MAX_VALUE_BYTES)?;
+        let text = String::from_utf8_lossy(bytes);
+        if text.len() > MAX_VALUE_BYTES {
+            return None;
+        }
+
         // As in a caller's context, a long id becomes text so that it keeps its digits.
-        let as_json = || serde_json::from_slice::<Value>(&quote_long_ids(bytes)).ok();
+        let as_json = || json::read(bytes, |stored| serde_json::from_slice::<Value>(stored)).ok();
         match self.kind {
-            Type::String => Some(text.into()),
+            Type::String => Some(text.into_owned().into()),
             Type::Number => {
                 let number = serde_json::Number::from_f64(text.trim().parse().ok()?)?;
                 let long_id = as_json().filter(Value::is_string);
                 Some(long_id.unwrap_or(Value::Number(number)))
             }
             Type::Boolean => choice(
-                text,
+                &text,
                 &[("true", true), ("1", true), ("false", false), ("0", false)],
             )
             .ok()
@@ -410,6 +412,7 @@ mod tests {
             ),
             ("vip:boolean", "True", Some(json!(true))),
             ("tags:json", "[1]", Some(json!([1]))),
+            ("tags:json", "[1,NaN]", Some(json!([1, null]))),
         ] {
             assert_eq!(
                 Attribute::parse_list(declaration).unwrap()[0].decode(stored.as_bytes()),

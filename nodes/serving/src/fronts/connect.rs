@@ -22,7 +22,7 @@ use featureops_api::flagd::evaluation::v2::service_server::{
     Service as _, ServiceServer as ServerV2,
 };
 use featureops_api::flagd::evaluation::{v1, v2};
-use featureops_values::json::{Json as Written, Object, object, quote_long_ids};
+use featureops_values::json::{Json as Written, Object, object, read};
 use prost_types::{Struct, Value};
 use serde_json::{Map, Value as Json, json};
 use tonic::metadata::MetadataMap;
@@ -282,7 +282,7 @@ impl Asked {
         let invalid = |what: &str| {
             Status::invalid_argument(format!("{what}, e.g. {{\"flagKey\": \"banner\"}}"))
         };
-        let Ok(Json::Object(mut fields)) = serde_json::from_slice(&quote_long_ids(&body)) else {
+        let Ok(Json::Object(mut fields)) = read(&body, |text| serde_json::from_slice(text)) else {
             return Err(invalid("the body is not a JSON object"));
         };
 

@@ -9,10 +9,11 @@ use serde::de::{IgnoredAny, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 pub fn context(body: &[u8]) -> serde_json::Result<Option<Struct>> {
-    let body = json::quote_long_ids(body);
-    let mut parser = serde_json::Deserializer::from_slice(&body);
-    let context = parser.deserialize_map(Request)?;
-    parser.end().map(|()| context)
+    json::read(body, |text| {
+        let mut parser = serde_json::Deserializer::from_slice(text);
+        let context = parser.deserialize_map(Request)?;
+        parser.end().map(|()| context)
+    })
 }
 
 #[derive(Deserialize)]
