@@ -16,6 +16,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use featureops_core::replication::unit_key::UnitKeyStore;
 use featureops_state::ROLLING_LEVEL;
+use featureops_values::UnitId;
 
 use crate::Ambient;
 use crate::bugs::in_disk::Defect;
@@ -233,7 +234,10 @@ fn read_again(simulation: &RunContext, seen: &mut Seen) {
         .iter()
         .find_map(|machine| UnitKeyStore::read(machine).ok().flatten());
 
-    let hash = |unit: &String| Some((unit.clone(), key.as_ref()?.hash(unit.as_bytes())));
+    let hash = |unit: &String| {
+        let id = UnitId::of_text(unit).ok()?;
+        Some((unit.clone(), key.as_ref()?.hash(id)))
+    };
     if key.is_none() && !seen.erased.is_empty() {
         seen.ended
             .push("no machine has a unit key by which to look for erased units".to_owned());

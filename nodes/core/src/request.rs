@@ -1,9 +1,12 @@
 //! Checks and formats the fields that many requests share.
 
+use std::fmt::Display;
+
 use featureops_proto::internal::names;
 use featureops_proto::v1::Decision;
 use featureops_proto::{Collection, Name, environment_of};
 use featureops_state::State;
+use featureops_values::{ID_BYTES_MAX, UnitId};
 use tonic::Status;
 
 use crate::limits::{REQUEST_ID_BYTES_MAX, TEXT_BYTES_MAX};
@@ -64,6 +67,17 @@ pub fn request_id(text: &str) -> Result<String, Status> {
         ));
     }
     Ok(text.to_owned())
+}
+
+/// The id of a user or an account.
+///
+/// # Errors
+/// It is empty or too long. The error gives only its length, because ids are personal data.
+pub fn unit_id(field: impl Display, text: &str) -> Result<UnitId<'_>, Status> {
+    UnitId::of_text(text).map_err(|_| {
+        let hint = format!("bytes: a user has 1 to {ID_BYTES_MAX}");
+        refusal::invalid(&field.to_string(), text.len(), hint)
+    })
 }
 
 /// Free text with a length limit.

@@ -25,6 +25,7 @@ use featureops_evaluation::{
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::rule::Serve;
 use featureops_proto::v1::{Allocation, Condition, Flag, Rule, Run, ValueType};
+use featureops_values::UnitId;
 use prost_types::{Struct, Value};
 
 const ENVIRONMENT: &str = "production";
@@ -289,7 +290,8 @@ fn main() {
     report(
         "unit hash",
         median(100_000, |_| {
-            black_box(unit_key.hash(black_box(b"user-00000001")));
+            let user = UnitId::of_text(black_box("user-00000001"));
+            black_box(user.ok().map(|id| unit_key.hash(id)));
         }),
     );
 

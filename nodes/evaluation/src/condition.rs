@@ -14,6 +14,7 @@
 //! * A NaN in a context equals nothing and has no order.
 
 use featureops_proto::v1::condition::Operator;
+use featureops_values::number::long_id;
 use prost_types::Value;
 use prost_types::value::Kind;
 
@@ -21,7 +22,6 @@ use crate::bound::Bound;
 use crate::context::Seen;
 use crate::explain::ScalarType;
 use crate::murmur::Murmur3;
-use crate::number::long_id;
 
 #[derive(Debug)]
 pub(crate) struct Condition {

@@ -6,10 +6,10 @@
 use std::sync::OnceLock;
 
 use featureops_proto::internal::value::string_of;
+use featureops_values::UnitId;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 
-use crate::limits::MAX_UNIT_BYTES;
 use crate::receipt::{Key, Receipt, ReceiptError, VerifiedReceipt};
 use crate::sticky::StickyArms;
 use crate::unit::UnitKey;
@@ -113,16 +113,16 @@ impl<'c> Context<'c> {
         sticky.arm(experiment, self.unit_hash()?.1, bucket)
     }
 
-    /// This context with an attribute's value as the unit. Without a value there is no unit.
-    pub(crate) fn of_attribute<'v>(&self, attribute: &str, value: &'v str) -> Context<'v>
+    /// This context with an attribute's value as the unit.
+    pub(crate) fn of_attribute<'v>(&self, attribute: &str, id: &'v UnitId<'_>) -> Context<'v>
     where
         'c: 'v,
     {
         let hashed = self
             .unit_key
-            .map(|key| (key.id(), key.hash_attribute(attribute, value)));
+            .map(|key| (key.id(), key.hash_attribute(attribute, *id)));
         Context {
-            targeting_key: Some(value),
+            targeting_key: Some(id.as_str()),
             receipt: None,
             hashed: OnceLock::from(hashed),
             ..self.clone()
@@ -130,16 +130,11 @@ impl<'c> Context<'c> {
     }
 
     /// The anonymous id, if it is enrolled.
-    pub(crate) fn enrolled_device(
-        &self,
-        experiment: u32,
-        generation: u32,
-    ) -> Option<crate::Id<'c>> {
+    pub(crate) fn enrolled_device(&self, experiment: u32, generation: u32) -> Option<UnitId<'c>> {
         let sticky = self.sticky?;
         let key = self.unit_key?;
-        self.anonymous_id().filter(|id| {
-            sticky.is_enrolled(experiment, generation, key.hash(id.as_str().as_bytes()))
-        })
+        self.anonymous_id()
+            .filter(|id| sticky.is_enrolled(experiment, generation, key.hash(*id)))
     }
 
     pub(crate) fn is_enrolled(&self, experiment: u32, generation: u32) -> bool {
@@ -153,7 +148,7 @@ impl<'c> Context<'c> {
             .zip(self.unit_key)
             .zip(self.anonymous_id())
             .is_some_and(|((sticky, key), id)| {
-                sticky.is_in_neighbor(experiment, key.hash(id.as_str().as_bytes()), false)
+                sticky.is_in_neighbor(experiment, key.hash(id), false)
             })
     }
 
@@ -182,17 +177,17 @@ impl<'c> Context<'c> {
             .served(experiment, self.unit_hash()?.1)
     }
 
-    /// The unit, if it is of a length that lists take.
-    pub(crate) fn listable_unit(&self) -> Option<&'c str> {
-        self.unit().filter(|unit| unit.len() <= MAX_UNIT_BYTES)
+    /// The unit, if it is of a length that lists and events take.
+    #[must_use]
+    pub fn unit_id(&self) -> Option<UnitId<'c>> {
+        UnitId::of_text(self.unit()?).ok()
     }
 
     /// The key's id and the hash of a unit that could be on a list.
     pub(crate) fn unit_hash(&self) -> Option<(u64, u64)> {
         *self.hashed.get_or_init(|| {
-            let unit = self.listable_unit()?;
-            self.unit_key
-                .map(|key| (key.id(), key.hash(unit.as_bytes())))
+            let unit = self.unit_id()?;
+            self.unit_key.map(|key| (key.id(), key.hash(unit)))
         })
     }
 

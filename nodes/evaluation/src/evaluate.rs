@@ -27,6 +27,7 @@
 mod experiment;
 
 use featureops_proto::v1::{self, EvaluationError, Reason, ValueType};
+use featureops_values::UnitId;
 use prost_types::Value;
 
 use self::experiment::{allocate, allocate_unchecked, counts, find_experiment_bucket, serve_arm};
@@ -37,7 +38,6 @@ use crate::explain::{Trace, Untraced, step};
 use crate::extended::CURRENT_TIME;
 use crate::flag::{Allocation, CompiledFlag, Rule, Serve, State, find};
 use crate::holdout::held_variant;
-use crate::identity::Id;
 use crate::inputs::is_unchecked;
 use crate::logic::{Asked, Decision};
 use crate::prerequisite::{self, hold};
@@ -115,7 +115,8 @@ pub fn evaluate_flag<'s>(
 pub fn experiment_bucket(flag: &CompiledFlag, context: &Context<'_>) -> Option<u16> {
     match flag.unit_attribute() {
         Some(attribute) => {
-            Id::of(context.attribute(attribute)).map(|id| flag.experiment_bucket(id.as_str()))
+            let id = UnitId::of(context.attribute(attribute)).ok()?;
+            Some(flag.experiment_bucket(id.as_str()))
         }
         None => find_experiment_bucket(flag, context, &mut Untraced),
     }

@@ -4,12 +4,12 @@
 //! [`Untraced`], which never builds the step's text and compiles to nothing.
 
 use featureops_proto::v1::{EvaluationError, ExplainStep};
+use featureops_values::number::long_id;
 
 use crate::condition::Test;
 use crate::context::{Context, Seen};
 use crate::evaluate::{Evaluation, Now, walk};
 use crate::limits;
-use crate::number::long_id;
 use crate::snapshot::Snapshot;
 
 /// Hears the steps of a walk.

@@ -13,6 +13,7 @@ use std::io::Write as _;
 
 use featureops_proto::v1::hashing::Function;
 use featureops_proto::v1::{self};
+use featureops_values::UnitId;
 use md5::{Digest as _, Md5};
 use prost_types::Value;
 
@@ -21,7 +22,7 @@ use crate::compile::check_attribute;
 use crate::context::{Context, Path, Seen};
 use crate::murmur::Murmur3;
 use crate::refusal::{Outcome, refused, within};
-use crate::{Id, TARGETING_KEY_ATTRIBUTE, limits};
+use crate::{TARGETING_KEY_ATTRIBUTE, limits};
 
 /// Of a hashing that names no number of buckets.
 pub(crate) const DEFAULT_BUCKETS: u32 = 1_000;
@@ -122,9 +123,9 @@ impl Hashing {
                 Seen::Text(id) if !id.is_empty() || self.function == Function::Launchdarkly => {
                     Some(self.of(id))
                 }
-                Seen::Number(number) => {
-                    Id::of(Some(&Value::from(number))).map(|id| self.of(id.as_str()))
-                }
+                Seen::Number(number) => UnitId::of(Some(&Value::from(number)))
+                    .ok()
+                    .map(|id| self.of(id.as_str())),
                 _ => None,
             });
         found.or_else(|| match self.function {

@@ -5,6 +5,7 @@
 //! by an attribute, a holdout hashes that attribute instead, and so takes whole accounts.
 
 use featureops_proto::v1;
+use featureops_values::UnitId;
 
 use crate::bucket::{BUCKETS, spread};
 use crate::compile::index_of;
@@ -12,7 +13,7 @@ use crate::context::Context;
 use crate::evaluate::{Now, walk};
 use crate::explain::{Trace, Untraced, step};
 use crate::flag::{CompiledFlag, Variant};
-use crate::identity::{Enrolled, Id};
+use crate::identity::Enrolled;
 use crate::limits;
 use crate::placement::holdout_text;
 use crate::refusal::{Outcome, refused, within};
@@ -64,7 +65,8 @@ impl Holdout {
     fn hashed_slot(&self, flag: &CompiledFlag, context: &Context<'_>) -> Option<u16> {
         let slot_of = |id: &str| spread(flag.generation.hash_of_joined(&self.hashed, id));
         if let Some(attribute) = &self.attribute {
-            return Id::of(context.attribute(attribute)).map(|account| slot_of(account.as_str()));
+            let account = UnitId::of(context.attribute(attribute)).ok()?;
+            return Some(slot_of(account.as_str()));
         }
 
         let unit = context.unit()?;
@@ -73,7 +75,7 @@ impl Holdout {
             Some(Some(Enrolled::Link)) => return None,
             Some(None | Some(Enrolled::Device)) => context.anonymous_id(),
         };
-        Some(slot_of(anonymous.as_ref().map_or(unit, Id::as_str)))
+        Some(slot_of(anonymous.as_ref().map_or(unit, UnitId::as_str)))
     }
 
     pub(crate) fn holds(
@@ -285,7 +287,7 @@ pub fn met_after_ship<'s>(
     now_ms: i64,
 ) -> impl Iterator<Item = (u32, Option<&'s str>)> {
     let has_unit =
-        |held: &HeldVariant| held.holdout.attribute.is_some() || context.listable_unit().is_some();
+        |held: &HeldVariant| held.holdout.attribute.is_some() || context.unit_id().is_some();
     let has_met = flag.held_variants.iter().any(has_unit)
         && !crate::inputs::is_unchecked(snapshot, flag, context)
         && hear(snapshot, flag, context, now_ms).met_shipped;

@@ -1,63 +1,20 @@
 //! Which unit an experiment sees in a context: an attribute's value, a device that the user came from, or the targeting key.
 
-use std::io::Write as _;
-
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{self};
+use featureops_values::UnitId;
+use featureops_values::number::as_integer;
 use prost_types::value::Kind;
 use prost_types::{Struct, Value};
 
 use crate::context::{Context, KEY_DIGITS_ATTRIBUTE, TARGETING_KEY_ATTRIBUTE};
 use crate::explain::Untraced;
 use crate::flag::{CompiledFlag, Serve};
-use crate::limits::MAX_UNIT_BYTES;
-use crate::number::as_integer;
 use crate::segment::Asking;
 use crate::snapshot::Snapshot;
 
 /// The attribute that holds the id that a visitor had before signing in.
 pub const ANONYMOUS_ID_ATTRIBUTE: &str = "anonymousId";
-
-/// An id as text. A whole number is its digits.
-#[derive(Debug, Clone, Copy)]
-pub struct Id<'v>(Form<'v>);
-
-#[derive(Debug, Clone, Copy)]
-enum Form<'v> {
-    Text(&'v str),
-    Digits([u8; 20], usize),
-}
-
-impl<'v> Id<'v> {
-    /// `None` unless the value is a whole number, or text of 1 to 1,024 bytes.
-    #[must_use]
-    pub fn of(value: Option<&'v Value>) -> Option<Self> {
-        match value?.kind.as_ref()? {
-            Kind::StringValue(text) if (1..=MAX_UNIT_BYTES).contains(&text.len()) => {
-                Some(Self(Form::Text(text)))
-            }
-            Kind::NumberValue(_) => {
-                let mut digits = [0; 20];
-                let mut rest = digits.as_mut_slice();
-                write!(rest, "{}", as_integer(value?)?).ok()?;
-                let length = 20 - rest.len();
-                Some(Self(Form::Digits(digits, length)))
-            }
-            _ => None,
-        }
-    }
-
-    #[must_use]
-    pub fn as_str(&self) -> &str {
-        match &self.0 {
-            Form::Text(text) => text,
-            Form::Digits(digits, length) => digits
-                .get(..*length)
-                .and_then(|bytes| str::from_utf8(bytes).ok())
-                .unwrap_or_default(),
-        }
-    }
-}
 
 /// Makes a targeting key that is a whole number usable: its digits become the unit, as they do for events.
 ///
@@ -108,8 +65,9 @@ pub(crate) fn converts_key(condition: &v1::Condition) -> bool {
 impl<'c> Context<'c> {
     /// The anonymous id, if it is another one than the targeting key.
     #[must_use]
-    pub fn anonymous_id(&self) -> Option<Id<'c>> {
-        Id::of(self.field(ANONYMOUS_ID_ATTRIBUTE))
+    pub fn anonymous_id(&self) -> Option<UnitId<'c>> {
+        UnitId::of(self.field(ANONYMOUS_ID_ATTRIBUTE))
+            .ok()
             .filter(|id| self.unit().is_some_and(|unit| unit != id.as_str()))
     }
 }
@@ -130,8 +88,8 @@ impl CompiledFlag {
                 .any(|rule| !matches!(rule.serve, Serve::Variant(_)))
         };
         match self.unit_attribute() {
-            Some(attribute) => Id::of(context.attribute(attribute)).is_none(),
-            None => (self.allocation.is_some() || divides()) && context.listable_unit().is_none(),
+            Some(attribute) => UnitId::of(context.attribute(attribute)).is_err(),
+            None => (self.allocation.is_some() || divides()) && context.unit_id().is_none(),
         }
     }
 

@@ -32,7 +32,6 @@ mod local;
 pub mod logic;
 pub mod minute;
 mod murmur;
-mod number;
 mod offline;
 pub mod personalized;
 mod placement;
@@ -60,11 +59,12 @@ pub use evaluate::{
     split_share,
 };
 pub use explain::{Explanation, explain};
+pub use featureops_values::number::{MAX_SAFE_INTEGER, as_float, as_integer, is_lossless};
+pub use featureops_values::{IdFlaw, UnitId};
 pub use flag::CompiledFlag;
 pub use holdout::held_out_by;
-pub use identity::{ANONYMOUS_ID_ATTRIBUTE, Id, accept_numeric_key, segments_of};
+pub use identity::{ANONYMOUS_ID_ATTRIBUTE, accept_numeric_key, segments_of};
 pub use murmur::Murmur3;
-pub use number::{MAX_SAFE_INTEGER, as_float, as_integer, is_lossless};
 pub use receipt::{Key, Receipt, ReceiptError, SealedReceipt, VerifiedReceipt};
 pub use refusal::CompileError;
 pub use segment::{CompiledSegment, UnitList, check_segment, compile_segment, explain_segment};

@@ -53,7 +53,7 @@ pub const MAX_FLAG_BYTES: usize = 256 * 1024;
 /// Encoded bytes of a context: what a condition may have to read. The caller checks it, before it evaluates.
 pub const MAX_CONTEXT_BYTES: usize = 64 * 1024;
 /// Bytes of a unit that can be in an experiment: no event could name a longer one, so its arm would never be counted.
-pub const MAX_UNIT_BYTES: usize = 1_024;
+pub const MAX_UNIT_BYTES: usize = featureops_values::ID_BYTES_MAX;
 /// Longest `stale_after_seconds`: 366 days.
 pub const MAX_STALE_AFTER_SECONDS: i64 = 366 * 24 * 60 * 60;
 /// Bytes of a flagd document.

@@ -6,6 +6,7 @@ use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::{
     self, ContextFeature, ContextModel, ContextRegression, ContextRule, ContextTest,
 };
+use featureops_values::number::long_id;
 use prost_types::Value;
 use prost_types::value::Kind;
 
@@ -39,9 +40,7 @@ pub fn passes(test: &ContextTest, value: Option<&Value>) -> bool {
     match &test.equals {
         Some(wanted) => value == Some(wanted),
         None => value
-            .and_then(|value| {
-                number(value).or_else(|| string_of(value).and_then(crate::number::long_id))
-            })
+            .and_then(|value| number(value).or_else(|| string_of(value).and_then(long_id)))
             .is_some_and(|number| number < test.below),
     }
 }

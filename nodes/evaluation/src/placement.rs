@@ -15,13 +15,14 @@
 //! experiment of a layer and enters no other, whichever ids they come with; [`crate::holdout`] does the same for holdouts.
 
 use featureops_proto::v1;
+use featureops_values::UnitId;
 
 use crate::bucket::{BUCKETS, spread};
 use crate::context::Context;
 use crate::explain::{Trace, step};
 use crate::flag::CompiledFlag;
 use crate::holdout::Holdout;
-use crate::identity::{Enrolled, Id};
+use crate::identity::Enrolled;
 use crate::limits;
 use crate::logic::Generation;
 use crate::refusal::{Outcome, refused, within};
@@ -228,7 +229,7 @@ impl Placement {
             .then(|| context.anonymous_id())
             .flatten();
 
-        let hashed = anonymous.as_ref().map_or(unit, Id::as_str);
+        let hashed = anonymous.as_ref().map_or(unit, UnitId::as_str);
         let slot = spread(self.generation.hash_of_joined(&layer.hashed, hashed));
         let at = layer.slots.partition_point(|(_, end)| *end <= slot);
         let is_in_experiment = layer.slots.get(at).is_some_and(|(start, _)| *start <= slot);

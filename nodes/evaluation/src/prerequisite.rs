@@ -9,6 +9,7 @@
 
 use featureops_proto::v1::EvaluationError;
 use featureops_proto::{Collection, Name, v1};
+use featureops_values::UnitId;
 
 use crate::compile::{check_name, index_of};
 use crate::context::Context;
@@ -96,7 +97,7 @@ pub(crate) fn forced(flag: &v1::Flag, variants: &[Variant]) -> Outcome<Box<[Forc
     )?;
 
     let one = |(unit, variant): (&String, &String)| {
-        if unit.is_empty() || unit.len() > limits::MAX_UNIT_BYTES {
+        if UnitId::of_text(unit).is_err() {
             let max = limits::MAX_UNIT_BYTES;
             return refused(
                 "forced",

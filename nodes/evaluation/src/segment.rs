@@ -422,7 +422,7 @@ impl<'s, 'c> Asking<'s, 'c> {
             hashed.is_some_and(|(key, hash)| key == list.unit_key_id && list.holds(hash));
         self.is_blind |= match hashed {
             Some((key, _)) => key != list.unit_key_id,
-            None => self.context.listable_unit().is_some(),
+            None => self.context.unit_id().is_some(),
         };
 
         trace.step(|| {
@@ -438,7 +438,7 @@ impl<'s, 'c> Asking<'s, 'c> {
                         list.len()
                     )
                 }
-                None if self.context.listable_unit().is_some() => {
+                None if self.context.unit_id().is_some() => {
                     "unknown: this node has no unit key to read the list with".to_owned()
                 }
                 None => "not a member: no clause matches and the context has no targeting key"

@@ -1,6 +1,7 @@
 //! Finds a user's place in a rule's split or ramp.
 
 use featureops_proto::v1::Reason;
+use featureops_values::UnitId;
 
 use crate::bucket::{BUCKETS, Stretch, spread};
 use crate::context::Context;
@@ -8,7 +9,6 @@ use crate::evaluate::{Evaluation, Now, bucket_step, find_hash, serve, serve_defa
 use crate::explain::{Trace, step};
 use crate::flag::CompiledFlag;
 use crate::hashing::HashedSplit;
-use crate::identity::Id;
 use crate::ramp::Ramp;
 
 /// Its own function, so that the loop over rules stays small.
@@ -48,7 +48,7 @@ pub(crate) fn split_bucket(
     let Some(attribute) = attribute else {
         return find_bucket(flag, context, trace);
     };
-    let id = Id::of(context.descend(attribute));
+    let id = UnitId::of(context.descend(attribute)).ok();
     let bucket = id.map(|id| spread(flag.generation.hash_of_joined(&flag.key, id.as_str())));
     trace.step(|| match bucket {
         Some(bucket) => step("bucket", format!("{bucket} of 10000, by {attribute}"), true),

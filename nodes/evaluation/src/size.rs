@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 
 use featureops_proto::v1::{self, rule};
+use featureops_values::number::is_lossless;
 use prost_types::Value;
 use prost_types::value::Kind;
 
 use crate::limits;
-use crate::number::is_lossless;
 use crate::refusal::{CompileError, Outcome, refused};
 
 const MAX_DISPLAY_NAME_BYTES: usize = 128;

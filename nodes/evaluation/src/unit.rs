@@ -9,6 +9,7 @@
 use std::fmt;
 use std::hash::Hasher as _;
 
+use featureops_values::UnitId;
 use sha2::{Digest as _, Sha256};
 use siphasher::sip::SipHasher24;
 use siphasher::sip128::{Hasher128 as _, SipHasher24 as SipHasher24Wide};
@@ -65,27 +66,38 @@ impl UnitKey {
         bytes.try_into().ok().map(Self::new)
     }
 
-    /// The unit's hash.
+    /// The unit's hash, over the bytes of its text.
     #[must_use]
-    pub fn hash(&self, targeting_key: &[u8]) -> u64 {
+    pub fn hash(&self, id: UnitId<'_>) -> u64 {
+        self.hash_bytes(id.as_str().as_bytes())
+    }
+
+    /// The hash of a number that must not be readable without the key, such as the fingerprint of an event.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn digest(&self, number: u64) -> u64 {
+        self.hash_bytes(&number.to_le_bytes())
+    }
+
+    fn hash_bytes(&self, bytes: &[u8]) -> u64 {
         if self.is_client_key {
             let digest = Sha256::new_with_prefix(self.bytes)
-                .chain_update(targeting_key)
+                .chain_update(bytes)
                 .finalize();
             return u64::from_le_bytes(digest.first_chunk().copied().unwrap_or_default());
         }
 
         let mut hasher = SipHasher24::new_with_key(&self.bytes);
-        hasher.write(targeting_key);
+        hasher.write(bytes);
         hasher.finish()
     }
 
     /// The hash of an attribute's value as a unit. It differs from that of a user with the same id.
     #[must_use]
-    pub fn hash_attribute(&self, attribute: &str, value: &str) -> u64 {
+    pub fn hash_attribute(&self, attribute: &str, id: UnitId<'_>) -> u64 {
         let mut hasher = SipHasher24::new_with_key(&self.bytes);
         // No text holds this byte.
-        [attribute.as_bytes(), &[0xff], value.as_bytes()]
+        [attribute.as_bytes(), &[0xff], id.as_str().as_bytes()]
             .iter()
             .for_each(|part| hasher.write(part));
         hasher.finish()
@@ -95,7 +107,7 @@ impl UnitKey {
     #[doc(hidden)]
     #[must_use]
     pub fn hash_account(&self, attribute: &str, value: Option<&prost_types::Value>) -> Option<u64> {
-        Some(self.hash_attribute(attribute, crate::Id::of(value)?.as_str()))
+        Some(self.hash_attribute(attribute, UnitId::of(value).ok()?))
     }
 
     /// The key's id, which is safe to show. It uses the 128-bit form of the hash, so it is not any unit's
@@ -118,6 +130,10 @@ impl fmt::Debug for UnitKey {
 mod tests {
     use super::*;
 
+    fn id(text: &str) -> UnitId<'_> {
+        UnitId::of_text(text).unwrap()
+    }
+
     /// The reference vectors of SipHash-2-4: key 00 01 .. 0f, messages 00 01 .. of each length.
     #[test]
     fn it_is_siphash_2_4() {
@@ -129,15 +145,38 @@ mod tests {
             (8, 0x93f5_f579_9a93_2462),
             (15, 0xa129_ca61_49be_45e5),
         ] {
-            assert_eq!(key.hash(&message[..length]), hash, "{length}");
+            assert_eq!(key.hash_bytes(&message[..length]), hash, "{length}");
         }
+    }
+
+    /// Stored hashes must never change. An implementation of SipHash-2-4 in Python gave these.
+    #[test]
+    fn every_spelling_of_an_id_keeps_its_hash() {
+        let key = UnitKey::new([9; 16]);
+        let number = prost_types::Value::from(1001.0);
+        let json = serde_json::json!(1001);
+        for spelled in [
+            UnitId::of_text("1001"),
+            UnitId::of(Some(&number)),
+            UnitId::of_json(&json),
+            UnitId::of_cell("1001.0"),
+        ] {
+            assert_eq!(key.hash(spelled.unwrap()), 0xe256_8610_5b6d_01a5);
+            assert_eq!(
+                key.hash_attribute("org", spelled.unwrap()),
+                0x08e1_6991_d86b_9aec
+            );
+        }
+
+        assert_eq!(key.hash(id(" Zoë ")), 0xe6af_79f1_2063_49f6);
+        assert_eq!(key.digest(1001), 0xb542_9dcc_904b_42e9);
     }
 
     /// Clients can choose unit keys, but cannot target a shard (the hash's top byte) without the cluster's
     /// secret key.
     #[test]
     fn keys_chosen_for_one_shard_are_spread_by_another_key() {
-        let shard = |key: &UnitKey, unit: u64| key.hash(unit.to_string().as_bytes()) >> 56;
+        let shard = |key: &UnitKey, unit: u64| key.hash(id(&unit.to_string())) >> 56;
         let guessed = UnitKey::new([1; 16]);
         let real = UnitKey::new([2; 16]);
         let chosen: Vec<u64> = (0..300_000)
@@ -165,7 +204,7 @@ mod tests {
 
         // Python: int.from_bytes(hashlib.sha256(bytes([7] * 16) + b"ada").digest()[:8], "little")
         let received = UnitKey::from_client_bytes(&[7; 16]).unwrap();
-        assert_eq!(received.hash(b"ada"), 7_656_680_871_472_582_055);
+        assert_eq!(received.hash(id("ada")), 7_656_680_871_472_582_055);
     }
 
     #[test]
@@ -173,7 +212,7 @@ mod tests {
         let one = UnitKey::new([1; 16]);
         let other = UnitKey::new([2; 16]);
         assert_ne!(one.id(), other.id());
-        assert_ne!(one.id(), one.hash(b"featureops unit key"));
+        assert_ne!(one.id(), one.hash(id("featureops unit key")));
         assert_eq!(format!("{one:?}"), format!("UnitKey({:016x})", one.id()));
         assert_eq!(UnitKey::from_bytes(&[1; 16]), Some(one));
         assert_eq!(UnitKey::from_bytes(&[1; 15]), None);

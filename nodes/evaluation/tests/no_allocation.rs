@@ -16,6 +16,7 @@ use featureops_evaluation::{
     Context, Key, Receipt, Snapshot, UnitKey, compile, evaluate, evaluate_all,
 };
 use featureops_proto::v1::{Environment, Flag, FractionalVersion, Reason, ValueType};
+use featureops_values::UnitId;
 use generated::{ENVIRONMENT, FLAG};
 use proptest::strategy::{Strategy as _, ValueTree as _};
 use proptest::test_runner::TestRunner;
@@ -76,7 +77,8 @@ fn evaluating_segments_allocates_nothing() {
     };
 
     let unit_key = UnitKey::new([6; 16]);
-    let hashes: std::sync::Arc<[u64]> = std::sync::Arc::from([unit_key.hash(b"ada")]);
+    let hashes: std::sync::Arc<[u64]> =
+        std::sync::Arc::from([unit_key.hash(UnitId::of_text("ada").unwrap())]);
     let list = UnitList::new(std::sync::Arc::from([hashes]), unit_key.id());
     let segment = |id: &str, conditions: Vec<Condition>, list| {
         let name = format!("environments/{ENVIRONMENT}/segments/{id}");
@@ -190,7 +192,7 @@ fn an_evaluation_allocates_nothing() {
                             std::hint::black_box(context.open_receipt(sealed.as_bytes(), &keys));
                     }
 
-                    std::hint::black_box(unit_key.hash(unit.as_bytes()));
+                    std::hint::black_box(context.unit_id().map(|id| unit_key.hash(id)));
                 }
 
                 let evaluation =

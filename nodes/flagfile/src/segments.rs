@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use featureops_evaluation::{Id, TARGETING_KEY_ATTRIBUTE, check_segment, flagd};
+use featureops_evaluation::{TARGETING_KEY_ATTRIBUTE, check_segment, flagd};
 use featureops_proto::v1::condition::{Operator, Options};
 use featureops_proto::v1::import_flags_request::ImportedSegment;
 use featureops_proto::v1::{Condition, Flag, Segment, SegmentClause};
 use featureops_proto::{Collection, Name, id_of};
+use featureops_values::UnitId;
 use prost::Message as _;
 use prost_types::value::Kind;
 use serde_json::Value;
@@ -65,12 +66,12 @@ fn without_users(all: &[Clause]) -> (Vec<Clause>, Vec<String>) {
 
         let mut values = Vec::new();
         for value in &condition.values {
-            match Id::of(Some(value)) {
-                Some(id) => users.push(id.as_str().to_owned()),
-                None if matches!(value.kind, Some(Kind::StringValue(_))) => {
+            match UnitId::of(Some(value)) {
+                Ok(id) => users.push(id.as_str().to_owned()),
+                Err(_) if matches!(value.kind, Some(Kind::StringValue(_))) => {
                     values.push(value.clone());
                 }
-                None => {}
+                Err(_) => {}
             }
         }
 
@@ -301,7 +302,7 @@ fn has_copy(flag: &Flag, id: &str, test: &Value) -> bool {
     let values = test.at(CONDITION).list("values").unwrap_or_default();
     let members: BTreeSet<String> = values.iter().map(plain).collect();
     let is_member = |value: &prost_types::Value| {
-        Id::of(Some(value)).is_some_and(|member| members.contains(member.as_str()))
+        UnitId::of(Some(value)).is_ok_and(|member| members.contains(member.as_str()))
     };
 
     // An empty group has left no trace in the rules.

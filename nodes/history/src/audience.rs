@@ -8,6 +8,7 @@ use featureops_proto::internal::flag::plain_condition;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{Condition, Segment};
+use featureops_values::UnitId;
 use prost_types::Value;
 
 use crate::dates::Dates;
@@ -63,7 +64,7 @@ impl Rule {
 pub trait Segments {
     /// Its definition, and the hashes on its list.
     fn find(&self, key: &str) -> Option<(Segment, Vec<u64>)>;
-    fn hash(&self, user: &str) -> u64;
+    fn hash(&self, user: UnitId<'_>) -> u64;
     /// Whether the history keeps this attribute of every user who has it.
     fn keeps(&self, attribute: &str) -> bool;
     /// Whether it also did at the start. Otherwise early exposures may lack the attribute.
@@ -188,6 +189,7 @@ fn rule_of(condition: &Condition, segments: &dyn Segments, depth: usize) -> Resu
         ),
         _ if names_users(condition) => Rule::Listed(
             texts(condition)
+                .filter_map(|user| UnitId::of_text(user).ok())
                 .map(|user| segments.hash(user).cast_signed())
                 .collect(),
         ),

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use featureops_evaluation::UnitId;
 use featureops_evaluation::{
     Context, Snapshot, UnitKey, UnitList, compile, compile_segment, evaluate,
 };
@@ -74,7 +75,8 @@ fn snapshot(world: &World) -> Snapshot {
     let mut hashes: Vec<u64> = world
         .staff_list
         .iter()
-        .map(|number| UNIT_KEY.hash(format!("user-{number}").as_bytes()))
+        .map(|number| format!("user-{number}"))
+        .map(|user| UNIT_KEY.hash(UnitId::of_text(&user).unwrap()))
         .collect();
     hashes.sort_unstable();
     let shard: Arc<[u64]> = hashes.into();

@@ -19,6 +19,7 @@ use featureops_state::guards::watches::{Need, Watch};
 use featureops_state::guards::{OTHER_FLAGS, SEGMENTS, USERS, rules};
 use featureops_state::store::AggregateKind;
 use featureops_state::telemetry::{BLOCK_BUCKETS, Histogram};
+use featureops_values::UnitId;
 use prost_types::Struct;
 use tonic::Status;
 
@@ -58,7 +59,7 @@ fn assigned<'a>(
             .unit_attribute()
             .and_then(|name| key.hash_account(name, context.attribute(name)));
         let device = context.anonymous_id();
-        let anonymous = device.map_or(0, |id| key.hash(id.as_str().as_bytes()));
+        let anonymous = device.map_or(0, |id| key.hash(id));
         return core.replica.read(|state| {
             let unit = state.unit_in(plan.experiment, event.unit_hash, anonymous, group);
             let bucket = match device {
@@ -375,6 +376,9 @@ impl Writers {
                     continue;
                 };
 
+                let Ok(user) = UnitId::of_text(unit) else {
+                    continue;
+                };
                 let Some(value) = *value else { continue };
                 let Ok(counted) = entry.fixed_point(value) else {
                     continue;
@@ -397,7 +401,7 @@ impl Writers {
                     context: Context::new(attributes)
                         .with_targeting_key(unit)
                         .with_unit_key(key),
-                    unit_hash: key.hash(unit.as_bytes()),
+                    unit_hash: key.hash(user),
                     time_ms,
                     start_ms: time_ms - time_ms % period_ms,
                     value: if entry.kind == Kind::Mean {

@@ -15,6 +15,7 @@ use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::store::CLUSTER;
+use featureops_values::UnitId;
 use tonic::Status;
 
 use super::question::of_experiment;
@@ -79,8 +80,8 @@ impl Segments for KnownSegments<'_> {
         ))
     }
 
-    fn hash(&self, user: &str) -> u64 {
-        self.key.hash(user.as_bytes())
+    fn hash(&self, user: UnitId<'_>) -> u64 {
+        self.key.hash(user)
     }
 
     fn keeps(&self, attribute: &str) -> bool {

@@ -11,7 +11,7 @@ use featureops_core::refusal::Hinted as _;
 use featureops_decision::confidence::planned_for_pair;
 use featureops_decision::result::users::tuned_users;
 use featureops_evaluation::events::Filter;
-use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id, UnitKey};
+use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, UnitKey};
 use featureops_history::dates::Dates;
 use featureops_history::entries::encode_own;
 use featureops_history::format::Table;
@@ -31,6 +31,7 @@ use featureops_state::State;
 use featureops_state::history::HISTORY;
 use featureops_state::loads::complete_ms;
 use featureops_values::zone::Calendar;
+use featureops_values::{ID_BYTES_MAX, UnitId};
 use tonic::Status;
 
 use super::other_experiment::OtherExperiment;
@@ -88,20 +89,24 @@ impl OwnEvents {
             return Ok(());
         }
         if events.iter().any(|event| {
-            event.unit.is_empty() || event.value.is_some_and(|value| !value.is_finite())
+            UnitId::of_text(&event.unit).is_err()
+                || event.value.is_some_and(|value| !value.is_finite())
         }) {
             return Err(refusal::invalid(
                 "events",
                 "",
-                "each needs a user, and a value that is finite or absent",
+                format!(
+                    "each needs a user of at most {ID_BYTES_MAX} bytes, and a value that is finite or absent"
+                ),
             ));
         }
 
         let hash = |event: &Outcome| {
-            let anonymous = Id::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE));
+            let user = UnitId::of_text(&event.unit);
+            let anonymous = UnitId::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE));
             (
-                key.hash(event.unit.as_bytes()),
-                anonymous.map_or(0, |id| key.hash(id.as_str().as_bytes())),
+                user.map_or(0, |id| key.hash(id)),
+                anonymous.map_or(0, |id| key.hash(id)),
             )
         };
 

@@ -13,6 +13,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, Name, unix_ms};
 use featureops_state::{ExperimentView, History, State};
 use featureops_text::format::plural;
+use featureops_values::UnitId;
 
 use super::obstacles;
 
@@ -227,7 +228,7 @@ fn of_gaps(gathered: &Gathered, experiment: &Experiment) -> Option<HygieneFindin
 /// Counts the users who have lost their variant, although their phase goes on.
 fn of_departures(core: &Core, experiment: &Experiment) -> Option<HygieneFinding> {
     let key = core.unit_key.get()?;
-    let hash = |user: &str| key.hash(user.as_bytes());
+    let hash = |user: &str| UnitId::of_text(user).map_or(0, |id| key.hash(id));
     let users = core
         .replica
         .read(|state| state.departed_users(experiment.number, hash))?;

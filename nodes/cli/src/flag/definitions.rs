@@ -16,6 +16,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::render;
 use featureops_terminal::session::{Session, progress};
 use featureops_text::format::key_of;
+use featureops_values::UnitId;
 use serde_json::Value as Json;
 
 use super::definition::easier;
@@ -27,6 +28,12 @@ type Units = BTreeMap<String, Vec<u64>>;
 
 /// By which units of a file's lists are hashed.
 pub const KEY: UnitKey = UnitKey::new([0; 16]);
+
+/// The hashes of a file's list. No context can name an empty or an overlong id.
+fn hashes_of<'u>(users: impl IntoIterator<Item = &'u str>) -> BTreeSet<u64> {
+    let ids = users.into_iter().flat_map(UnitId::of_text);
+    ids.map(|id| KEY.hash(id)).collect()
+}
 
 /// Files to ask instead of a server.
 #[derive(Debug, Args)]
@@ -165,7 +172,7 @@ fn of_flags_files(source: &Source, id: &str) -> Result<Definitions, Failure> {
         let Some(users) = file.lists.get(key) else {
             continue;
         };
-        let hashes: BTreeSet<u64> = users.iter().map(|unit| KEY.hash(unit.as_bytes())).collect();
+        let hashes = hashes_of(users.iter().map(String::as_str));
         segment.unit_count = hashes.len() as u64;
         units.insert(segment.name.clone(), hashes.into_iter().collect());
     }
@@ -219,12 +226,7 @@ fn parse(text: &str, id: &str, select: Option<&str>) -> Result<Definitions, Stri
         let mut segments = Vec::new();
         let mut units = Units::new();
         for imported_segment in file.request.segments {
-            let hashes: BTreeSet<u64> = imported_segment
-                .units
-                .iter()
-                .map(|unit| KEY.hash(unit.as_bytes()))
-                .collect();
-
+            let hashes = hashes_of(imported_segment.units.iter().map(String::as_str));
             let segment = v1::Segment {
                 unit_count: hashes.len() as u64,
                 ..imported_segment.segment.unwrap_or_default()
@@ -306,8 +308,7 @@ fn parse_segments(text: &str, id: &str) -> Result<(Vec<v1::Segment>, Units), Str
                 ));
             };
 
-            let hashes: BTreeSet<u64> =
-                texts.iter().map(|unit| KEY.hash(unit.as_bytes())).collect();
+            let hashes = hashes_of(texts);
             segment.unit_count = hashes.len() as u64;
             units.insert(segment.name.clone(), hashes.into_iter().collect());
         }

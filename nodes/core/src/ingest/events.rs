@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_evaluation::events::{Reading, nested, with_list_fields};
-use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, Id, UnitKey};
+use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Context, UnitKey};
 use featureops_proto::internal::EXPOSURE_PREFIX;
 use featureops_proto::log::event_log::{Name, Source};
 use featureops_proto::log::{
@@ -13,13 +13,14 @@ use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
 use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict};
 use featureops_state::apply::linking::attribute_id;
+use featureops_values::UnitId;
 use prost_types::{Struct, Value};
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::ids::{content, keyed_content, keyed_id, named_id, replacing_load};
 use super::properties::{ALL_DROPPED, Object};
-use super::validation::{Door, UNIT_BYTES_MAX, check_outcome, fixed_point};
+use super::validation::{Door, check_outcome, fixed_point};
 use crate::access::grant::Grant;
 use crate::publish::intake::Definitions;
 
@@ -68,13 +69,13 @@ pub fn note_sender(batch: &mut Batch, grant: Option<&Grant>) {
 }
 
 /// The record that two ids are one person.
-pub(crate) fn link_record(unit_key: &UnitKey, anonymous: &str, user: &str) -> LinkFact {
+pub(crate) fn link_record(unit_key: &UnitKey, anonymous: UnitId<'_>, user: UnitId<'_>) -> LinkFact {
     let client_key = unit_key.client_key();
     LinkFact {
-        anonymous_hash: unit_key.hash(anonymous.as_bytes()),
-        user_hash: unit_key.hash(user.as_bytes()),
-        anonymous_client_hash: client_key.hash(anonymous.as_bytes()),
-        user_client_hash: client_key.hash(user.as_bytes()),
+        anonymous_hash: unit_key.hash(anonymous),
+        user_hash: unit_key.hash(user),
+        anonymous_client_hash: client_key.hash(anonymous),
+        user_client_hash: client_key.hash(user),
     }
 }
 
@@ -177,15 +178,14 @@ impl<'a> Builder<'a> {
 
     /// Returns the anonymous id's hash, or 0 if the two ids make no link.
     fn link(&mut self, anonymous: &str, user: &str) -> u64 {
-        if anonymous == user
-            || [anonymous, user]
-                .iter()
-                .any(|id| !(1..=UNIT_BYTES_MAX).contains(&id.len()))
-        {
+        if anonymous == user {
             return 0;
         }
+        let [Ok(anonymous), Ok(user)] = [anonymous, user].map(UnitId::of_text) else {
+            return 0;
+        };
         let [anonymous_hash, user_hash] =
-            [anonymous, user].map(|id| self.validator.unit_key.hash(id.as_bytes()));
+            [anonymous, user].map(|id| self.validator.unit_key.hash(id));
         if self.links.insert((anonymous_hash, user_hash)) {
             let link = link_record(self.validator.unit_key, anonymous, user);
             self.batch.links.push(link);
@@ -194,7 +194,8 @@ impl<'a> Builder<'a> {
     }
 
     fn link_in(&mut self, attributes: &BTreeMap<String, Value>, user: &str) -> u64 {
-        Id::of(attributes.get(ANONYMOUS_ID_ATTRIBUTE)).map_or(0, |id| self.link(id.as_str(), user))
+        UnitId::of(attributes.get(ANONYMOUS_ID_ATTRIBUTE))
+            .map_or(0, |id| self.link(id.as_str(), user))
     }
 
     fn exposure(&mut self, event: &'a Exposure) {
@@ -378,7 +379,7 @@ impl<'a> Builder<'a> {
         let intake = self.validator.published.registry.intake();
         record.anonymous_hash = self.link_in(&event.attributes, &event.unit);
         if record.bad_receipt
-            && let Some(id) = Id::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE))
+            && let Ok(id) = UnitId::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE))
             && let Some(receipt) = validator.open(&event.receipt, id.as_str())
         {
             // The receipt was issued before the sign-in. Other experiments and erasures still need the user's id.

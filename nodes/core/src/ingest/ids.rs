@@ -21,7 +21,7 @@ pub fn event_id(event: &Outcome) -> u64 {
 /// An event's id as the log and the history hold it. It is keyed, because an id may contain a user's.
 #[must_use]
 pub fn keyed_id(key: &UnitKey, id: u64) -> u64 {
-    key.hash(&id.to_le_bytes())
+    key.digest(id)
 }
 
 /// The fingerprint of a row's user, time, value and properties. It is never 0.
@@ -59,7 +59,7 @@ pub fn content(event: &Outcome) -> u32 {
 /// A row's fingerprint as the log and the history hold it, where it must not reveal the row.
 #[must_use]
 pub fn keyed_content(key: &UnitKey, id: u64, content: u32) -> u32 {
-    (key.hash(&(id ^ u64::from(content).rotate_left(17)).to_le_bytes()) as u32).max(1)
+    (key.digest(id ^ u64::from(content).rotate_left(17)) as u32).max(1)
 }
 
 /// The replacing load that a producer's name stands for.

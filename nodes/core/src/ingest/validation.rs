@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 
-use featureops_evaluation::{Id, Key, Receipt, UnitKey, minute};
+use featureops_evaluation::{Key, Receipt, UnitKey, minute};
 use featureops_proto::log::{
     Batch, BatchReply, DoorVerdict, ExposureFact, OutcomeFact, ReceiptFact,
 };
@@ -26,6 +26,7 @@ use featureops_proto::v1::{
     EventVerdict, Exposure, FactBatch, Outcome, ReportFactsResponse, Verdict,
 };
 use featureops_state::is_node_producer;
+use featureops_values::{IdFlaw, UnitId};
 use prost::Message as _;
 use prost_types::{Timestamp, Value};
 use tonic::Status;
@@ -38,8 +39,6 @@ use crate::publish::publisher::Published;
 use crate::publish::registry::MetricEntry;
 use crate::refusal;
 
-/// The longest user id, in bytes.
-pub const UNIT_BYTES_MAX: usize = featureops_evaluation::limits::MAX_UNIT_BYTES;
 /// The longest key of a metric, an experiment or a variant, in bytes.
 pub const KEY_BYTES_MAX: usize = 1_024;
 
@@ -104,7 +103,7 @@ impl Door<'_> {
         index: u32,
         event: &Exposure,
     ) -> Result<ExposureFact, Verdict> {
-        check_unit(&event.unit)?;
+        let user = check_unit(&event.unit)?;
         check_key(&event.experiment)?;
         check_key(&event.variant)?;
         check_attributes(&event.attributes)?;
@@ -138,12 +137,12 @@ impl Door<'_> {
         // Under a contextual bandit the variant does not tell the arm; the receipt or the user's bucket does.
         let by_bucket = || {
             let unit = match flag?.unit_attribute() {
-                Some(name) => Some(Id::of(event.attributes.get(name))?),
+                Some(name) => Some(UnitId::of(event.attributes.get(name)).ok()?),
                 None => None,
             };
 
             flag?.reported_assignment(
-                unit.as_ref().map_or(&event.unit, Id::as_str),
+                unit.as_ref().map_or(&event.unit, UnitId::as_str),
                 served as usize,
                 &|at| event.attributes.get(attributes?.get(at)?),
             )
@@ -163,7 +162,7 @@ impl Door<'_> {
             index,
             experiment: experiment.number,
             arm,
-            unit_hash: self.unit_key.hash(event.unit.as_bytes()),
+            unit_hash: self.unit_key.hash(user),
             minute: minute_of(event.event_time.as_ref())?,
             generation,
             dimensions: dimensions::of(&experiment.dimensions, |name| event.attributes.get(name)),
@@ -211,7 +210,7 @@ impl Door<'_> {
 
         Ok(OutcomeFact {
             index,
-            unit_hash: self.unit_key.hash(event.unit.as_bytes()),
+            unit_hash: self.unit_key.hash(check_unit(&event.unit)?),
             minute: minute_of(event.event_time.as_ref())?,
             millisecond: event.event_time.as_ref().map_or(0, |time| {
                 featureops_proto::unix_ms(time).rem_euclid(60_000) as u32
@@ -366,12 +365,11 @@ pub(super) fn fixed_point(metric: &MetricEntry, value: f64) -> Result<i64, Verdi
     })
 }
 
-fn check_unit(unit: &str) -> Result<(), Verdict> {
-    match unit.len() {
-        0 => Err(Verdict::MissingUnit),
-        1..=UNIT_BYTES_MAX => Ok(()),
-        _ => Err(Verdict::Oversized),
-    }
+fn check_unit(unit: &str) -> Result<UnitId<'_>, Verdict> {
+    UnitId::of_text(unit).map_err(|flaw| match flaw {
+        IdFlaw::TooLong => Verdict::Oversized,
+        _ => Verdict::MissingUnit,
+    })
 }
 
 fn check_key(key: &str) -> Result<(), Verdict> {

@@ -193,7 +193,7 @@ impl<'a> View<'a> {
         };
 
         let intake = self.published.registry.intake();
-        let user = context.unit().map(|unit| key.hash(unit.as_bytes()));
+        let user = context.unit_id().map(|id| key.hash(id));
         let group = |name| key.hash_account(name, context.attribute(name));
         let (unit_hash, user_hash) = match (
             intake.unit_attribute(assignment.experiment).and_then(group),
@@ -205,7 +205,7 @@ impl<'a> View<'a> {
         };
 
         let anonymous = context.anonymous_id();
-        let anonymous_hash = anonymous.map_or(0, |id| key.hash(id.as_str().as_bytes()));
+        let anonymous_hash = anonymous.map_or(0, |id| key.hash(id));
         let exposed = Exposed {
             experiment: assignment.experiment,
             generation: assignment.generation,
@@ -318,9 +318,7 @@ impl<'a> View<'a> {
         };
 
         let time_ms = read_ms.map_or(self.stamp_ms, |read_ms| read_ms.min(self.stamp_ms));
-        let anonymous_hash = context
-            .anonymous_id()
-            .map_or(0, |id| key.hash(id.as_str().as_bytes()));
+        let anonymous_hash = context.anonymous_id().map_or(0, |id| key.hash(id));
         // Erasure clears the cache by the hash in this key, and it is users who are erased.
         let cached = Exposed {
             experiment: measurement.number,
@@ -457,7 +455,7 @@ impl<'a> View<'a> {
     }
 
     fn user_hash(&self, context: &Context<'_>) -> Option<u64> {
-        Some(self.core.unit_key.get()?.hash(context.unit()?.as_bytes()))
+        Some(self.core.unit_key.get()?.hash(context.unit_id()?))
     }
 
     /// `None` if the context lacks the id by which the holdout takes its units.
@@ -578,21 +576,20 @@ impl<'a> View<'a> {
     fn link_of(&self, context: &Context<'_>) -> Option<LinkFact> {
         let anonymous = context.anonymous_id()?;
         let key = self.core.unit_key.get()?;
-        Some(link_record(key, anonymous.as_str(), context.unit()?))
+        Some(link_record(key, anonymous, context.unit_id()?))
     }
 
     fn link(&self, context: &Context<'_>) {
         let (Some(anonymous), Some(user), Some(key)) = (
             context.anonymous_id(),
-            context.unit(),
+            context.unit_id(),
             self.core.unit_key.get(),
         ) else {
             return;
         };
 
         if self.has_flags() {
-            let [anonymous_hash, user_hash] =
-                [anonymous.as_str(), user].map(|id| key.hash(id.as_bytes()));
+            let [anonymous_hash, user_hash] = [anonymous, user].map(|id| key.hash(id));
             let exposed = Exposed {
                 experiment: 0,
                 generation: 0,
@@ -604,7 +601,7 @@ impl<'a> View<'a> {
             self.core
                 .exposures
                 .imply_with(self.environment, exposed, other, || {
-                    Implied::Link(link_record(key, anonymous.as_str(), user))
+                    Implied::Link(link_record(key, anonymous, user))
                 });
         }
     }

@@ -479,7 +479,8 @@ impl Samples {
             let mut is_new = false;
             day.offer(hash, flag, context, || {
                 is_new = true;
-                key.hash(unit.as_bytes())
+                // No list or event can name an overlong key, so it needs no hash.
+                context.unit_id().map_or(0, |id| key.hash(id))
             });
             if is_new {
                 all.count_new_user();

@@ -1,12 +1,12 @@
 //! Decides whether a user is in a flag's experiment, and which variant they get there.
 
 use featureops_proto::v1::Reason;
+use featureops_values::{IdFlaw, UnitId};
 
 use super::{Assignment, Evaluation, bucket_step, by_bucket, serve, serve_default};
 use crate::context::Context;
 use crate::explain::{Trace, Untraced, step};
 use crate::flag::{Allocation, CompiledFlag};
-use crate::identity::Id;
 use crate::limits::MAX_UNIT_BYTES;
 
 /// Chooses a user's variant in an experiment.
@@ -19,25 +19,27 @@ pub(super) fn allocate<'s>(
     trace: &mut impl Trace,
 ) -> Evaluation<'s> {
     if let Some(attribute) = &allocation.unit_attribute {
-        let id = Id::of(context.attribute(attribute));
+        let id = UnitId::of(context.attribute(attribute));
         trace.step(|| {
-            let fix = if id.is_some() {
-                ""
-            } else {
-                ", which must be text or a whole number in the context"
+            let fix = match id {
+                Ok(_) => String::new(),
+                Err(IdFlaw::Missing | IdFlaw::WrongType) => {
+                    ", which must be text or a whole number in the context".to_owned()
+                }
+                Err(flaw) => format!(", which {flaw}"),
             };
 
             step(
                 "unit",
                 format!("the experiment is randomized by {attribute}{fix}"),
-                id.is_some(),
+                id.is_ok(),
             )
         });
 
-        let Some(id) = id else {
+        let Ok(id) = id else {
             return serve_default(flag, trace);
         };
-        let account = context.of_attribute(attribute, id.as_str());
+        let account = context.of_attribute(attribute, &id);
         let user = if context.unit().is_some() {
             context
         } else {
@@ -133,7 +135,7 @@ pub(super) fn find_experiment_bucket(
 pub(super) fn counts(context: &Context<'_>, trace: &mut impl Trace) -> bool {
     let counts = context
         .unit()
-        .is_none_or(|unit| unit.len() <= MAX_UNIT_BYTES);
+        .is_none_or(|unit| UnitId::of_text(unit).is_ok());
     if !counts {
         trace.step(|| {
             let finding = format!(

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use featureops_values::number::{MAX_SAFE_INTEGER, is_lossless};
 use prost_types::value::Kind;
 use prost_types::{ListValue, Struct, Value};
 use serde_json::{Map, Number, Value as Json};
 
 use super::document::Path;
 use crate::limits;
-use crate::number::{MAX_SAFE_INTEGER, is_lossless};
 use crate::refusal::{Outcome, refused};
 use crate::size::too_deep;
 

@@ -4,11 +4,11 @@
 use featureops_proto::internal::value::{number_of, string_of};
 use featureops_proto::v1::Condition;
 use featureops_rules::conditions::{self, passes_bound};
+use featureops_values::number::long_id;
 use prost_types::Value;
 
 use crate::bound::Bound;
 use crate::context::Seen;
-use crate::number::long_id;
 
 /// Whether every context that matches `later` matches `earlier`.
 #[must_use]

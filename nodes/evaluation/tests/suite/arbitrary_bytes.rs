@@ -4,6 +4,7 @@ use featureops_evaluation::{
     Context, Key, Receipt, Snapshot, UnitKey, check, compile, evaluate, explain,
 };
 use featureops_proto::v1::Flag;
+use featureops_values::UnitId;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -44,7 +45,8 @@ fn receipt(bytes: &[u8]) {
             "nobody guesses a tag"
         );
     }
-    let _ = UnitKey::new([7; 16]).hash(bytes);
+    let lossy = String::from_utf8_lossy(bytes);
+    let _ = UnitId::of_text(&lossy).map(|id| UnitKey::new([7; 16]).hash(id));
 }
 
 proptest! {

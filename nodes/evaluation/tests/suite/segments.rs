@@ -10,6 +10,7 @@ use featureops_evaluation::{
 };
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{self, EvaluationError, Reason, Segment, SegmentClause, rule};
+use featureops_values::UnitId;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use prost_types::value::Kind;
@@ -91,7 +92,10 @@ fn flag(rules: Vec<Vec<v1::Condition>>) -> v1::Flag {
 
 /// Hashes in as many shards as a list of this length might have.
 fn list(units: &[&str], bits: u32) -> Option<UnitList> {
-    let mut hashes: Vec<u64> = units.iter().map(|unit| KEY.hash(unit.as_bytes())).collect();
+    let mut hashes: Vec<u64> = units
+        .iter()
+        .map(|unit| KEY.hash(UnitId::of_text(unit).unwrap()))
+        .collect();
     hashes.sort_unstable();
     let shard = |at: usize| -> Arc<[u64]> {
         hashes

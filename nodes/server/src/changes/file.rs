@@ -12,6 +12,7 @@ use featureops_proto::v1::ask_step::Request as Operation;
 use featureops_proto::v1::{AppliedFile, AskStep, ChangeRequest, Guard};
 use featureops_state::{MAX_SEGMENT_UNITS_CHANGED, State};
 use featureops_text::format::key_of;
+use featureops_values::UnitId;
 use prost::Message as _;
 use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
@@ -186,8 +187,8 @@ fn listed_users(
     Ok(match written {
         Some(list) => {
             let unit_key = caller.host.unit_key()?;
-            let hashes = list.units.iter().map(|user| unit_key.hash(user.as_bytes()));
-            Some(hashes.collect())
+            let ids = list.units.iter().flat_map(|user| UnitId::of_text(user));
+            Some(ids.map(|id| unit_key.hash(id)).collect())
         }
         None if entry.differs => None,
         None => {

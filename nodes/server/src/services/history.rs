@@ -12,7 +12,7 @@ use featureops_core::ingest::properties::DEFAULT_KEEP;
 use featureops_core::ingest::validation::detail;
 use featureops_core::names::{MAX_CHECKED_NAMES, check_slip};
 use featureops_core::refusal::Hinted as _;
-use featureops_core::request::{Reply, required};
+use featureops_core::request::{Reply, required, unit_id};
 use featureops_core::sent::sent;
 use featureops_core::streaming::{Streamed, until_drain};
 use featureops_core::{Write, offload, refusal};
@@ -515,16 +515,17 @@ impl HistoryService for Histories {
             ));
         }
 
-        let hash = |unit: &String| {
-            if attribute.is_empty() {
-                key.hash(unit.as_bytes())
+        let mut hashes = Vec::with_capacity(units.len());
+        for (at, unit) in units.iter().enumerate() {
+            let id = unit_id(format_args!("units[{at}]"), unit)?;
+            let hash = if attribute.is_empty() {
+                key.hash(id)
             } else {
-                key.hash_attribute(attribute, unit)
-            }
-        };
+                key.hash_attribute(attribute, id)
+            };
+            hashes.push(hash.cast_signed());
+        }
 
-        Ok(Response::new(HashUnitsResponse {
-            hashes: units.iter().map(|unit| hash(unit).cast_signed()).collect(),
-        }))
+        Ok(Response::new(HashUnitsResponse { hashes }))
     }
 }

@@ -4,10 +4,9 @@ use std::sync::Arc;
 
 use featureops_api::rpc::ledger_service_server::LedgerService;
 use featureops_core::ingest::fixed_point::one;
-use featureops_core::request::{Reply, name};
+use featureops_core::request::{Reply, name, unit_id};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal, request};
-use featureops_evaluation::limits::MAX_UNIT_BYTES;
 use featureops_proto::internal::names;
 use featureops_proto::log::{self, Done, entry};
 use featureops_proto::v1::get_experiment_series_request::Resolution;
@@ -20,6 +19,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, timestamp, timestamp_if_set};
 use featureops_serving::host::Host;
 use featureops_state::{Group, NamedUsers, PeriodView, SeriesView, State};
+use featureops_values::UnitId;
 use tonic::{Request, Response, Status};
 
 /// The maximum and default number of groups per response.
@@ -140,12 +140,7 @@ impl LedgerService for Ledgers {
             super::parent(&request.parent)?;
         }
 
-        // Do not echo the value, because unit keys are personal data.
-        if request.unit.is_empty() || request.unit.len() > MAX_UNIT_BYTES {
-            let hint = format!("bytes: a user has 1 to {MAX_UNIT_BYTES}");
-            return Err(refusal::invalid("unit", request.unit.len(), hint));
-        }
-
+        let id = unit_id("unit", &request.unit)?;
         featureops_core::names::check_attribute(&self.0, &request.parent, &request.attribute).await;
 
         let key = self.0.unit_key()?;
@@ -153,8 +148,8 @@ impl LedgerService for Ledgers {
             parent: request.parent,
             unit_key_id: key.id(),
             unit_hash: match request.attribute.as_str() {
-                "" => key.hash(request.unit.as_bytes()),
-                attribute => key.hash_attribute(attribute, &request.unit),
+                "" => key.hash(id),
+                attribute => key.hash_attribute(attribute, id),
             },
             batch: request.batch,
             batch_size: request.batch_size,
@@ -306,7 +301,8 @@ fn named_users(
     state.named_users(&|environment, user| {
         let is_covered = erase.parent == names::EVERY_ENVIRONMENT
             || erase.parent.strip_prefix(names::ENVIRONMENTS) == Some(environment);
-        let erased_ms = state.erased_ms(environment, key.hash(user.as_bytes()));
+        let id = UnitId::of_text(user).ok();
+        let erased_ms = id.and_then(|id| state.erased_ms(environment, key.hash(id)));
         is_covered
             && erased_ms.is_some()
             && erased_ms == state.erased_ms(environment, erase.unit_hash)

@@ -10,10 +10,10 @@ use featureops_core::access::grant::{check, granted};
 use featureops_core::definition::segment as definition;
 use featureops_core::page::Page;
 use featureops_core::publish::view::View;
-use featureops_core::request::{Reply, name, required};
+use featureops_core::request::{Reply, name, required, unit_id};
 use featureops_core::sent::sent;
 use featureops_core::{Write, refusal};
-use featureops_evaluation::limits::{MAX_CONTEXT_BYTES, MAX_UNIT_BYTES};
+use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{UnitKey, check_segment, explain_segment};
 use featureops_proto::log::{self, Done, entry};
 use featureops_proto::v1::{
@@ -24,6 +24,7 @@ use featureops_proto::v1::{
 use featureops_proto::{Collection, environment_of, id_of};
 use featureops_serving::host::Host;
 use featureops_state::{MAX_SEGMENT_UNITS_CHANGED, State};
+use featureops_values::UnitId;
 use prost::Message as _;
 use prost_types::Struct;
 use tonic::{Request, Response, Status};
@@ -155,8 +156,8 @@ impl SegmentService for Segments {
         let mut change = hashed(key, &request)?;
         let from = from.with(&change);
         let client_key = key.client_key();
-        let added = request.add.iter();
-        change.client_hashes = added.map(|id| client_key.hash(id.as_bytes())).collect();
+        let added = request.add.iter().flat_map(|user| UnitId::of_text(user));
+        change.client_hashes = added.map(|id| client_key.hash(id)).collect();
 
         let command = entry::Command::UpdateSegmentUnits(change);
         let write = Write::new(&from, &request.request_id, request.validate_only, command);
@@ -229,16 +230,7 @@ fn hashed(
 
     let hashes = |field: &str, units: &[String]| {
         let one = |(at, unit): (usize, &String)| {
-            if unit.is_empty() || unit.len() > MAX_UNIT_BYTES {
-                let hint = format!("bytes: a user has 1 to {MAX_UNIT_BYTES}");
-                return Err(refusal::invalid(
-                    &format!("{field}[{at}]"),
-                    unit.len(),
-                    hint,
-                ));
-            }
-
-            Ok(key.hash(unit.as_bytes()))
+            unit_id(format_args!("{field}[{at}]"), unit).map(|id| key.hash(id))
         };
 
         units

@@ -16,7 +16,7 @@ use featureops_core::{refusal, usage};
 use featureops_evaluation::internal::is_eligible;
 use featureops_evaluation::limits::MAX_CONTEXT_BYTES;
 use featureops_evaluation::{
-    ANONYMOUS_ID_ATTRIBUTE, CompiledFlag, Context, Id, RECEIPT_ATTRIBUTE, Snapshot, evaluate_flag,
+    ANONYMOUS_ID_ATTRIBUTE, CompiledFlag, Context, RECEIPT_ATTRIBUTE, Snapshot, evaluate_flag,
 };
 use featureops_proto::unix_ms;
 use featureops_proto::v1::token::Role;
@@ -25,6 +25,7 @@ use featureops_proto::v1::{
     ReportActivityRequest, ReportActivityResponse,
 };
 use featureops_state::loads::StoppedExperiment;
+use featureops_values::UnitId;
 use prost::Message as _;
 use prost_types::Struct;
 use tonic::{Request, Response, Status};
@@ -215,7 +216,7 @@ async fn exposure(
         let name = intake.unit_attribute(number)?;
         Some(format!(
             "\0{name}={}",
-            Id::of(attributes.fields.get(name))?.as_str()
+            UnitId::of(attributes.fields.get(name)).ok()?.as_str()
         ))
     };
 

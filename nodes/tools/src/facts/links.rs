@@ -1,8 +1,9 @@
 //! Counts the rows of a load that name both a user and a visitor.
 
-use featureops_evaluation::{ANONYMOUS_ID_ATTRIBUTE, Id};
+use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_proto::v1;
 use featureops_text::format::plural;
+use featureops_values::UnitId;
 
 use super::period::Times;
 
@@ -14,8 +15,8 @@ pub(super) struct Links {
 impl Links {
     /// Counts a row that is loaded.
     pub fn add(&mut self, event: &v1::Outcome) {
-        let visitor = Id::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE));
-        self.rows += u64::from(visitor.is_some_and(|id| id.as_str() != event.unit.as_str()));
+        let visitor = UnitId::of(event.attributes.get(ANONYMOUS_ID_ATTRIBUTE));
+        self.rows += u64::from(visitor.is_ok_and(|id| id.as_str() != event.unit.as_str()));
     }
 
     /// The links of a replacing load go with its rows. Those of another load stay.

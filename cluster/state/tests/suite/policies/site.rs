@@ -9,6 +9,7 @@ use featureops_decision::policies::evidence::{Evidence, Trainer};
 use featureops_decision::replay::replay;
 use featureops_decision::result::assess;
 use featureops_decision::traffic::{Audience, Behavior, Traffic};
+use featureops_evaluation::UnitId;
 use featureops_evaluation::{
     Context, Snapshot, StickyArms, UnitKey, compile, evaluate, personalized,
 };
@@ -249,7 +250,7 @@ impl Site {
             .filter(|visit| visit.exposed)
         {
             let attributes = context(visit.user);
-            let unit_hash = key.hash(visit.user.to_string().as_bytes());
+            let unit_hash = key.hash(UnitId::of_text(&visit.user.to_string()).unwrap());
             let answer = evaluate(
                 &snapshot,
                 "production",

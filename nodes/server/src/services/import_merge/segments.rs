@@ -9,6 +9,7 @@ use featureops_proto::v1::import_flags_request::{Conflicts, ImportedSegment};
 use featureops_proto::v1::{ImportFlagsRequest, ImportWarning, Segment, SegmentClause};
 use featureops_state::{MAX_SEGMENTS, State};
 use featureops_text::format::key_of;
+use featureops_values::UnitId;
 use prost::Message as _;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -18,15 +19,16 @@ use super::{BOTH_CHANGED, Merge};
 struct Members<'a> {
     clauses: &'a [SegmentClause],
     /// By their hashes.
-    units: BTreeMap<u64, &'a String>,
+    units: BTreeMap<u64, UnitId<'a>>,
     digest: u64,
 }
 
 impl<'a> Members<'a> {
     fn new(clauses: &'a [SegmentClause], units: &'a [String], key: &UnitKey) -> Self {
-        let units: BTreeMap<u64, &String> = units
+        let units: BTreeMap<u64, UnitId<'a>> = units
             .iter()
-            .map(|unit| (key.hash(unit.as_bytes()), unit))
+            .flat_map(|unit| UnitId::of_text(unit))
+            .map(|id| (key.hash(id), id))
             .collect();
 
         // The digests of earlier imports are stored, so these bytes must stay the same.
@@ -188,6 +190,15 @@ impl Merge {
         key: &UnitKey,
     ) -> Members<'a> {
         let id = key_of(&given.name);
+        let mut users = imported.units.iter();
+        if let Some(flaw) = users.find_map(|user| UnitId::of_text(user).err()) {
+            self.warnings.push(ImportWarning {
+                path: format!("segments.{id}"),
+                message: "leaves out the users whose ids no list can hold".to_owned(),
+                hint: format!("the first such id {flaw}"),
+            });
+        }
+
         let listed = Members::new(&given.clauses, &imported.units, key);
         let inline = Members::new(&imported.inline_clauses, &[], key);
         let live = state.segment(environment, id).unwrap_or_default();
@@ -244,7 +255,7 @@ impl Merge {
 
         let client_key = key.client_key();
         let units = members.units.values();
-        let client_hashes = Vec::from_iter(units.map(|unit| client_key.hash(unit.as_bytes())));
+        let client_hashes = Vec::from_iter(units.map(|id| client_key.hash(*id)));
 
         let etag = live.etag.clone();
         let mut segment = Segment {

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use featureops_proto::v1;
 use featureops_proto::v1::applied_file::entry::Said;
 use featureops_simulation::story::{MINUTE, SECOND, Story};
+use featureops_values::UnitId;
 use prost_types::Struct;
 use serde_json::json;
 
@@ -215,7 +216,8 @@ fn an_erasure_reaches_the_record_of_an_applied_file() {
         let host = story.host();
         let hashes = |users: &[&str]| {
             let key = host.unit_key().unwrap();
-            BTreeSet::from_iter(users.iter().map(|user| key.hash(user.as_bytes())))
+            let ids = users.iter().map(|user| UnitId::of_text(user).unwrap());
+            BTreeSet::from_iter(ids.map(|id| key.hash(id)))
         };
         let recorded_and_listed = || {
             let state = host.replica.copy();
