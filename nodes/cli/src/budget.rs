@@ -1,6 +1,7 @@
 //! `budget get|set`: how much the ledgers of experiments may hold, on every node alike.
 
 use clap::{Args, Subcommand};
+use featureops_proto::internal::cut::more_text;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
@@ -190,8 +191,8 @@ fn thinned(page: &mut Page, status: &v1::BudgetsStatus) {
             ),
         ]
     });
-    let more = (status.thinned_count as usize).saturating_sub(status.thinned.len());
-    if more > 0 {
-        page.line(Tone::Warn, format!("and {more} more experiments"));
+    let left_out = (status.thinned_count as usize).saturating_sub(status.thinned.len());
+    if let Some(more) = more_text(left_out) {
+        page.line(Tone::Warn, format!("{more} experiments"));
     }
 }

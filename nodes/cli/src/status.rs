@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::internal::cut::more_text;
 use featureops_proto::v1::flag_status::Kind;
 use featureops_proto::v1::inbox::{Item, item};
 use featureops_proto::v1::under_way::Progress;
@@ -184,8 +185,9 @@ fn show_inbox(page: &mut Page, inbox: &v1::Inbox) {
         "nothing waits for you",
     );
 
-    if let more @ 1.. = (inbox.total - inbox.of_others).saturating_sub(inbox.items.len() as u64) {
-        page.line(Tone::Plain, format!("and {more} more"));
+    let left_out = ((inbox.total - inbox.of_others) as usize).saturating_sub(inbox.items.len());
+    if let Some(more) = more_text(left_out) {
+        page.line(Tone::Plain, more);
     }
     if inbox.of_others > 0 {
         page.line(
@@ -288,8 +290,8 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
                 ("STATUS", line.status),
             ]
         });
-        if left_out > 0 {
-            page.line(Tone::Plain, format!("and {left_out} more"));
+        if let Some(more) = more_text(left_out) {
+            page.line(Tone::Plain, more);
         }
 
         show_inbox(page, &inbox);

@@ -1,6 +1,7 @@
 //! `upgrade ...`: which release each member runs, what is to be done next, and the cluster's feature level.
 
 use clap::Subcommand;
+use featureops_proto::internal::cut::more_text;
 use featureops_proto::v1;
 use featureops_proto::v1::upgrade_effect::Kind;
 use featureops_terminal::failure::Failure;
@@ -109,8 +110,8 @@ fn describe(page: &mut Page, plan: &v1::UpgradePlan) {
     for effect in &plan.effects {
         page.line(Tone::Plain, describe_effect(effect));
     }
-    if plan.effects_left_out > 0 {
-        page.line(Tone::Plain, format!("and {} more", plan.effects_left_out));
+    if let Some(more) = more_text(plan.effects_left_out as usize) {
+        page.line(Tone::Plain, more);
     }
 }
 

@@ -21,6 +21,7 @@ use featureops_history::source::{Progress, Source};
 use featureops_history::sql::{self, Dialect, Location};
 use featureops_history::tables::coverage::in_query;
 use featureops_proto::internal::TRAITS_EVENT;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::metric::{Direction, Kind};
 use featureops_proto::v1::{
     DecisionInputs, Experiment, HistoryGap, Metric, Outcome, QueryExperimentRequest, QueryResult,
@@ -675,16 +676,10 @@ impl Question {
         }
 
         if !result.gaps.is_empty() && result.rows.is_empty() && self.plan.audience.is_unfiltered() {
-            let causes: Vec<&str> = result
-                .gaps
-                .iter()
-                .take(MAX_CAUSES)
-                .map(|gap| gap.text.as_str())
-                .collect();
-
+            let causes = Cut::new(&result.gaps, MAX_CAUSES).map(|gap| &gap.text);
             return Err(unavailable(format!(
                 "the history has no user of this experiment; {}",
-                causes.join("; ")
+                causes.joined("; ")
             )));
         }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_core::targeting::timeline::Timeline;
 use featureops_evaluation::flagd::always_decides;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::log::ChangeRecord;
 use featureops_proto::unix_ms;
 use featureops_state::State;
@@ -468,10 +469,9 @@ pub fn digest_lines(entries: &[Entry]) -> Vec<String> {
         .collect();
     stalled.sort_by_key(|entry| std::cmp::Reverse(entry.progress()));
 
-    let more = stalled.len().saturating_sub(MAX_DIGEST_LINES);
-    stalled
+    let (shown, more) = Cut::new(stalled, MAX_DIGEST_LINES).into_parts();
+    shown
         .into_iter()
-        .take(MAX_DIGEST_LINES)
         .map(Entry::sentence)
         .chain((more > 0).then(|| format!("The inbox has {more} more.")))
         .collect()

@@ -10,6 +10,7 @@ use featureops_learning::Kind;
 use featureops_learning::stale::{
     self, Action, DailyUsage, FlagFacts, FlagHistory, FlagType, Import,
 };
+use featureops_proto::internal::cut::more_text;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::timestamp;
@@ -526,7 +527,7 @@ pub(super) fn announcement(environment: &str, report: &StaleReport) -> Option<St
 
         if !names.is_empty() {
             let more = total(category).saturating_sub(names.len());
-            names.extend((more > 0).then(|| format!("and {more} more")));
+            names.extend(more_text(more));
             lines.push(format!("{title}: {}", names.join(", ")));
         }
     }

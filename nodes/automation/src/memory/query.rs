@@ -7,6 +7,7 @@ use std::time::Duration;
 use featureops_core::{offload, refusal};
 use featureops_memory::query::{self, Candidate, Selected, Unjudged};
 use featureops_memory::{MAX_TEXT_BYTES, Memory, Query, outcome};
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::experiment_filter::Moment;
 use featureops_proto::v1::find_experiments_request::Order;
@@ -201,16 +202,7 @@ impl Run<'_> {
         ) {
             (Some(near), _) => format!(" Did you mean {near}?"),
             (None, 0) => String::new(),
-            (None, count) => {
-                let names = Vec::from_iter(known.into_iter().take(MAX_OFFERED)).join(", ");
-                let more = count.saturating_sub(MAX_OFFERED);
-                let rest = if more > 0 {
-                    format!(" and {more} more")
-                } else {
-                    String::new()
-                };
-                format!(" There are: {names}{rest}.")
-            }
+            (None, _) => format!(" There are: {}.", Cut::new(known, MAX_OFFERED).joined(", ")),
         };
 
         let mut notes = Vec::new();

@@ -2,6 +2,7 @@
 
 use featureops_memory::outcome::judgement;
 use featureops_memory::{forecast, patterns};
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::internal::words::VerdictWord;
 use featureops_proto::v1::experiment_result::Reading;
 use featureops_proto::v1::{
@@ -165,11 +166,11 @@ pub fn matches(found: &MemoryMatches) -> String {
         .filter_map(|found| found.entry.as_ref())
     {
         lines.push(format!("{}  {}", entry.id, entry.description));
-        lines.extend(entry.effects.iter().take(MAX_EFFECTS).map(effect));
-        match entry.effects.len() {
-            0 => lines.push("  no usable result".to_owned()),
-            1..=MAX_EFFECTS => {}
-            count => lines.push(format!("  and {} more results", count - MAX_EFFECTS)),
+        let (effects, left_out) = Cut::new(&entry.effects, MAX_EFFECTS).into_parts();
+        lines.extend(effects.into_iter().map(effect));
+        lines.extend(more_text(left_out).map(|more| format!("  {more} results")));
+        if entry.effects.is_empty() {
+            lines.push("  no usable result".to_owned());
         }
         for (label, text) in [
             ("Conclusion", &entry.conclusion),
@@ -186,9 +187,7 @@ pub fn matches(found: &MemoryMatches) -> String {
         ));
     }
 
-    if found.omitted > 0 {
-        lines.push(format!("and {} more", found.omitted));
-    }
+    lines.extend(more_text(found.omitted as usize));
 
     if found.results > 1 {
         let which = if found.omitted > 0 { "all" } else { "these" };

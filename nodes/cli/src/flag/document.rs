@@ -7,6 +7,7 @@ use featureops_api::flagd::sync::v1::FetchAllFlagsRequest;
 use featureops_api::flagd::sync::v1::flag_sync_service_client::FlagSyncServiceClient;
 use featureops_api::rpc::environment_service_client::EnvironmentServiceClient;
 use featureops_flagfile::{Import, StoredSegments, Target, prepare};
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::names;
 use featureops_proto::v1;
 use featureops_proto::v1::import_flags_request::Conflicts;
@@ -420,14 +421,7 @@ fn grouped(
 }
 
 fn shortened(names: &[String]) -> String {
-    let shown: Vec<&str> = names.iter().take(NAMES_SHOWN).map(String::as_str).collect();
-    let more = names.len().saturating_sub(NAMES_SHOWN);
-    let rest = if more > 0 {
-        format!(" and {more} more")
-    } else {
-        String::new()
-    };
-    format!("{}{rest}", shown.join(", "))
+    Cut::new(names, NAMES_SHOWN).joined(", ")
 }
 
 #[derive(Debug, Args)]

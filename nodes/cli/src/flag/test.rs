@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use featureops_evaluation::{Context, accept_numeric_key, evaluate};
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::v1;
 use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Page, Tone};
@@ -238,7 +239,9 @@ fn json(runs: &[Run], passed: usize, failed: usize) -> serde_json::Value {
 }
 
 fn tell(page: &mut Page, runs: &[Run], passed: usize, failed: usize) {
-    for run in runs.iter().filter(|run| !run.faults.is_empty()).take(SHOWN) {
+    let failures = runs.iter().filter(|run| !run.faults.is_empty());
+    let (shown, left_out) = Cut::new(failures, SHOWN).into_parts();
+    for run in shown {
         page.line(
             Tone::Bad,
             format!(
@@ -250,11 +253,8 @@ fn tell(page: &mut Page, runs: &[Run], passed: usize, failed: usize) {
         );
     }
 
-    if failed > SHOWN {
-        page.line(
-            Tone::Faint,
-            format!("and {} more; -o json has all", failed - SHOWN),
-        );
+    if let Some(more) = more_text(left_out) {
+        page.line(Tone::Faint, format!("{more}; -o json has all"));
     }
 
     let tone = if failed == 0 { Tone::Good } else { Tone::Bad };

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use featureops_proto::Collection::Flags;
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::v1::impact_assessment::Interval;
 use featureops_proto::v1::{self};
 use featureops_terminal::failure::Failure;
@@ -253,10 +254,11 @@ fn amount(number: f64) -> String {
     }
 }
 
-fn truncated_table(page: &mut Page, headings: &[&str], mut rows: impl Iterator<Item = Vec<Cell>>) {
-    page.table(headings, rows.by_ref().take(MAX_ROWS).collect(), "none");
-    if let more @ 1.. = rows.count() {
-        page.line(Tone::Faint, format!("and {more} more; -o json lists all"));
+fn truncated_table(page: &mut Page, headings: &[&str], rows: impl Iterator<Item = Vec<Cell>>) {
+    let (shown, left_out) = Cut::new(rows, MAX_ROWS).into_parts();
+    page.table(headings, shown, "none");
+    if let Some(more) = more_text(left_out) {
+        page.line(Tone::Faint, format!("{more}; -o json lists all"));
     }
 }
 

@@ -192,14 +192,12 @@ pub fn keys_of(listed: impl IntoIterator<Item = (String, bool)>) -> Keys {
 }
 
 fn warn(notes: &[Note]) {
-    for note in notes.iter().take(MAX_LISTED) {
+    let (shown, left_out) = Cut::new(notes, MAX_LISTED).into_parts();
+    for note in shown {
         progress(&format!("warning: {note}").replace(char::is_control, " "));
     }
-    if notes.len() > MAX_LISTED {
-        progress(&format!(
-            "warning: {} more; -o json lists all",
-            notes.len() - MAX_LISTED
-        ));
+    if let Some(more) = more_text(left_out) {
+        progress(&format!("warning: {more}; -o json lists all"));
     }
 }
 
@@ -210,23 +208,15 @@ fn warn_about_files(notes: &[Note]) {
         .iter()
         .for_each(|note| by_reason.entry(&note.message).or_default().push(note));
     let merged = by_reason.into_iter().flat_map(|(reason, notes)| {
-        match notes.len().checked_sub(MAX_NAMED) {
-            None | Some(0) => notes.into_iter().cloned().collect(),
-            Some(more) => {
-                let named: Vec<_> = notes
-                    .iter()
-                    .take(MAX_NAMED)
-                    .map(|note| note.path.as_str())
-                    .collect();
-
-                let path = format!("{} and {more} more (-o json lists all)", named.join(", "));
-                vec![Note {
-                    path,
-                    line: 0,
-                    message: reason.to_owned(),
-                }]
-            }
+        if notes.len() <= MAX_NAMED {
+            return notes.into_iter().cloned().collect();
         }
+        let paths = Cut::new(notes, MAX_NAMED).map(|note| &note.path);
+        vec![Note {
+            path: format!("{} (-o json lists all)", paths.joined(", ")),
+            line: 0,
+            message: reason.to_owned(),
+        }]
     });
 
     warn(&merged.collect::<Vec<_>>());

@@ -1,5 +1,6 @@
 //! Shows when tokens were last used, and whose uses are missing.
 
+use featureops_proto::internal::cut::more_text;
 use featureops_proto::v1;
 use featureops_proto::v1::missing_uses::Cause;
 use featureops_terminal::page::{Page, Tone};
@@ -53,7 +54,7 @@ pub fn describe_gaps(page: &mut Page, tokens: &[v1::Token]) {
 }
 
 pub fn gap_lines(gaps: &[v1::MissingUses], left_out: u32) -> Vec<String> {
-    let more = (left_out > 0).then(|| format!("and {left_out} more"));
+    let more = more_text(left_out as usize);
     gaps.iter().map(gap_text).chain(more).collect()
 }
 

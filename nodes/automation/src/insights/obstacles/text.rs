@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::internal::flag::is_audience_rule;
 use featureops_proto::v1::Flag;
 use featureops_proto::v1::rule::Serve;
@@ -136,15 +137,12 @@ fn list(flag: &Flag, obstacles: &[&Obstacle]) -> String {
 fn list_by(obstacles: &[&Obstacle], name: impl Fn(&Obstacle) -> String) -> String {
     let mut largest = obstacles.to_vec();
     largest.sort_by(|a, b| b.share.total_cmp(&a.share));
-    let mut names: Vec<String> = largest
-        .iter()
-        .take(NAMED_MAX)
-        .map(|one| name(one))
-        .collect();
-    names.extend(
-        (obstacles.len() > NAMED_MAX).then(|| format!("{} more", obstacles.len() - NAMED_MAX)),
-    );
-    names.join(" and ")
+    let (names, left_out) = Cut::new(largest, NAMED_MAX).map(name).into_parts();
+    let named = names.join(" and ");
+    match more_text(left_out) {
+        Some(more) => format!("{named} {more}"),
+        None => named,
+    }
 }
 
 fn name(flag: &Flag, obstacle: &Obstacle) -> String {
