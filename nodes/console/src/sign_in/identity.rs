@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::person;
 use featureops_proto::internal::roles::{ScopedRole, Teams};
 use featureops_proto::internal::token::LOCAL_ROLES;
@@ -166,10 +167,10 @@ impl Identity {
         } else {
             "the scope that has them, such as profile,"
         };
-        let names: Vec<&str> = claims.keys().map(String::as_str).take(40).collect();
+        let names = Cut::new(claims.keys(), 40);
         format!(
             "The provider sent no groups. Add {scope} to oidc.scopes. If they are in another claim, oidc.group_claims can name one of {}.",
-            names.join(", ")
+            names.joined(", ")
         )
     }
 

@@ -434,12 +434,7 @@ fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Html 
     let is_negation = matches!(condition.operator, Operator::NotIn | Operator::NotEquals)
         && condition.attribute.trim() != "targetingKey";
     html! {
-        @for typed_value in typed.iter().take(CHIPS_MAX) {
-            (chip(typed_value))
-        }
-        @if typed.len() > CHIPS_MAX {
-            span.muted { "and " (typed.len() - CHIPS_MAX) " more" }
-        }
+        (ui::first(&typed, CHIPS_MAX, chip))
         (ui::first(unused, SUGGESTIONS_MAX, suggestion))
         (ui::field_error(error))
         @if let Some(doubt) = known.doubt(condition, &typed) {

@@ -165,15 +165,10 @@ pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Html> {
 }
 
 fn overrides_line(flag: &v1::Flag, forced: &BTreeMap<String, String>) -> Html {
-    let named: Vec<&str> = forced.keys().take(NAMED_MAX).map(String::as_str).collect();
+    let named = Cut::new(forced.keys(), NAMED_MAX).joined(", ");
     let who = html! {
         strong { (text::plural(forced.len() as u64, "named user")) }
-        small {
-            (named.join(", "))
-            @if forced.len() > NAMED_MAX {
-                " and others"
-            }
-        }
+        small { (named) }
     };
     let gets = html! {
         @for variant in flag.variants.keys() {

@@ -91,14 +91,9 @@ pub async fn search(cx: &Context) -> Result<Page> {
             }
         };
         let effects = html! {
-            @for effect in shown.iter().take(EFFECTS_MAX) {
-                (result(cx, effect))
-            }
+            (ui::first(&shown, EFFECTS_MAX, |effect| result(cx, effect)))
             @if shown.is_empty() {
                 span.muted { "Not measured" }
-            }
-            @if shown.len() > EFFECTS_MAX {
-                small { "and " (shown.len() - EFFECTS_MAX) " more" }
             }
         };
         let about = html! {
