@@ -11,8 +11,11 @@ use std::sync::LazyLock;
 
 use featureops_proto::internal::byte_order_mark;
 use featureops_proto::unix_ms;
-use paths::{Found, Node, members, scalar};
-use prost_types::{Timestamp, Value};
+use featureops_values::IdFlaw;
+use featureops_values::json::{read, repaired};
+use featureops_values::time::{NOT_A_TIME, event_time};
+use paths::{Found, Node, members, scalar, unit_id};
+use prost_types::Value;
 use serde::Deserializer as _;
 use serde::de::{SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -20,8 +23,6 @@ use serde_json::value::RawValue;
 /// Segment's limits.
 pub const MAX_MESSAGE_BYTES: usize = 32 << 10;
 pub const MAX_MESSAGES: usize = 2_500;
-/// Larger Unix times are milliseconds. As seconds this is the year 5138.
-const MAX_UNIX_SECONDS: f64 = 1e11;
 /// A smaller difference between two clocks may be the request's time on the way.
 const MIN_SKEW_MS: i64 = 2_000;
 
@@ -176,11 +177,15 @@ impl Reader {
         Self { root, is_custom }
     }
 
-    /// Reads a Kafka record, which is one message.
+    /// Reads a Kafka record, which is one message. If it needs a repair, the message borrows from `spare`.
     ///
     /// # Errors
     /// It is no JSON object.
-    pub fn record<'a>(&self, record: &'a [u8]) -> Result<Message<'a>, String> {
+    pub fn record<'a>(
+        &self,
+        record: &'a [u8],
+        spare: &'a mut String,
+    ) -> Result<Message<'a>, String> {
         let record = match record {
             // Schema Registry's prefix: a zero and the schema's id.
             [0, _, _, _, _, json @ ..] if json.trim_ascii_start().starts_with(b"{") => json,
@@ -189,10 +194,7 @@ impl Reader {
             }
             _ => record,
         };
-        self.message(
-            text(record).ok_or("the record is not UTF-8 text")?,
-            "record",
-        )
+        parse_or_repair(record, spare, |json| self.message(json, "record"))
     }
 
     fn message<'a>(&self, json: &'a str, what: &str) -> Result<Message<'a>, String> {
@@ -210,9 +212,19 @@ impl Reader {
     }
 }
 
-fn text(bytes: &[u8]) -> Option<&str> {
-    let text = str::from_utf8(bytes).ok()?;
-    Some(byte_order_mark::strip(text).trim_start())
+/// Parses JSON as it was sent, or else its repaired text, which is then kept in `spare`.
+fn parse_or_repair<'a, T>(
+    bytes: &'a [u8],
+    spare: &'a mut String,
+    parse: impl Fn(&'a str) -> Result<T, String>,
+) -> Result<T, String> {
+    let parse_text = |text: &'a str| parse(byte_order_mark::strip(text).trim_start());
+    if let Ok(Ok(parsed)) = str::from_utf8(bytes).map(parse_text) {
+        return Ok(parsed);
+    }
+
+    *spare = String::from_utf8_lossy(&repaired(bytes)).into_owned();
+    parse_text(spare.as_str())
 }
 
 /// A request's body: one message, a list of them, or a batch.
@@ -248,12 +260,15 @@ impl<'a> Visitor<'a> for List {
 }
 
 impl<'a> Body<'a> {
-    /// Allocates at most 64 KiB.
+    /// Allocates at most 64 KiB, unless the body needs a repair. Its messages then borrow from `spare`.
     ///
     /// # Errors
     /// It is not JSON, or has too many messages.
-    pub fn read(bytes: &'a [u8]) -> Result<Self, String> {
-        let json = text(bytes).ok_or("the body is not UTF-8 text")?;
+    pub fn read(bytes: &'a [u8], spare: &'a mut String) -> Result<Self, String> {
+        parse_or_repair(bytes, spare, Self::parse)
+    }
+
+    fn parse(json: &'a str) -> Result<Self, String> {
         let whole = (!json.starts_with('['))
             .then(|| SEGMENT.message(json, "body"))
             .transpose()?;
@@ -344,10 +359,16 @@ impl<'a> Message<'a> {
         self.all(field).find_map(scalar)
     }
 
-    /// A user's or a device's id. The number 17.0 is the id 17, as in an evaluation.
-    fn unit_id(&self, field: Field) -> Option<Cow<'a, str>> {
-        self.all(field)
-            .find_map(|json| scalar(json.strip_suffix(".0").unwrap_or(json)))
+    /// A user's or a device's id, from the first path that has text or a number.
+    fn unit_id(&self, field: Field) -> Result<Cow<'a, str>, IdFlaw> {
+        let mut flaw = IdFlaw::Missing;
+        for json in self.all(field) {
+            match unit_id(json) {
+                Err(skipped @ (IdFlaw::Missing | IdFlaw::WrongType)) => flaw = skipped,
+                decided => return decided,
+            }
+        }
+        Err(flaw)
     }
 
     /// Whether its `integrations`, or else its batch's, keep it from featureops. One that Segment forwards is meant for it.
@@ -420,15 +441,16 @@ impl<'a> Message<'a> {
         self.text(Field::Id)
     }
 
-    #[must_use]
-    pub fn user(&self) -> Option<Cow<'a, str>> {
+    /// # Errors
+    /// The message has no usable id.
+    pub fn user(&self) -> Result<Cow<'a, str>, IdFlaw> {
         self.unit_id(Field::User)
     }
 
     /// The id that the user had before signing in.
     #[must_use]
     pub fn anonymous(&self) -> Option<Cow<'a, str>> {
-        self.unit_id(Field::Anonymous)
+        self.unit_id(Field::Anonymous).ok()
     }
 
     /// The values at all of the field's paths, in order.
@@ -455,17 +477,16 @@ impl<'a> Message<'a> {
     }
 
     /// # Errors
-    /// It is not ISO 8601, Unix seconds or Unix milliseconds.
+    /// It is no time, or could mean two.
     pub fn time_ms(&self) -> Result<Option<i64>, String> {
-        let parse =
-            |json| time_ms(json).ok_or("time is not RFC 3339, Unix seconds or Unix milliseconds");
-        Ok(self.json(Field::Time).map(parse).transpose()?)
+        let time = self.json(Field::Time).map(time_ms).transpose();
+        time.map_err(|cause| format!("the timestamp {cause}"))
     }
 
     /// How far the clock of a sender is behind, whose request arrives now. A forwarded message has been corrected already.
     #[must_use]
     pub fn skew_ms(&self, batch: Option<&Self>, now_ms: i64) -> i64 {
-        let sent = |message: &Self| time_ms(message.json(Field::SentAt)?);
+        let sent = |message: &Self| time_ms(message.json(Field::SentAt)?).ok();
         let sent = batch
             .and_then(sent)
             .or_else(|| sent(self))
@@ -481,21 +502,9 @@ impl<'a> Message<'a> {
     }
 }
 
-fn time_ms(json: &str) -> Option<i64> {
-    let text = scalar(json)?;
-    match text.parse::<f64>() {
-        Ok(seconds) if (1.0..MAX_UNIX_SECONDS).contains(&seconds) => Some((seconds * 1e3) as i64),
-        Ok(ms) if (MAX_UNIX_SECONDS..MAX_UNIX_SECONDS * 1e3).contains(&ms) => Some(ms as i64),
-        _ => match text.parse::<jiff::Timestamp>() {
-            Ok(time) => Some(time.as_millisecond()),
-            // Without an offset, it is UTC.
-            Err(_) => text
-                .is_ascii()
-                .then(|| text.parse::<Timestamp>().ok())
-                .flatten()
-                .map(|time| unix_ms(&time)),
-        },
-    }
+fn time_ms(json: &str) -> Result<i64, &'static str> {
+    let text = scalar(json).ok_or(NOT_A_TIME)?;
+    event_time(&text).map(|time| unix_ms(&time))
 }
 
 /// Collects a message's attributes. The first value of a name stays.
@@ -543,15 +552,14 @@ impl<'w> Attributes<'w> {
         let json = if fits || is_wanted { json } else { "\"\"" };
         *spent += name.len() + size(json);
         if *spent <= MAX_MESSAGE_BYTES {
-            let json = featureops_values::json::quote_long_ids(json.as_bytes());
-            let value = serde_json::from_slice(&json)
-                .map_or_else(|_| "".into(), featureops_values::json::value);
-            self.values.insert(name.into_owned(), value);
+            let parsed = read(json.as_bytes(), |text| serde_json::from_slice(text));
+            let attribute = parsed.map_or_else(|_| "".into(), featureops_values::json::value);
+            self.values.insert(name.into_owned(), attribute);
         }
     }
 
     fn add_members(&mut self, json: Option<&str>, with_others: bool) {
-        // The syntax has been checked. A name that is not Unicode ends the object.
+        // The syntax has been checked.
         let _ = members(json.unwrap_or_default(), |name, value| {
             let is_wanted = (self.wanted)(&name);
             if is_wanted || with_others {
@@ -608,7 +616,8 @@ impl<'w> Attributes<'w> {
 /// # Errors
 /// The body as a whole is invalid.
 pub fn read_all(bytes: &[u8]) -> Result<usize, String> {
-    let body = Body::read(bytes)?;
+    let mut spare = String::new();
+    let body = Body::read(bytes, &mut spare)?;
     drop(body.write_key());
     let attributes = |message: &Message<'_>| {
         Attributes::new(&|name| name.len() > 1)
@@ -636,7 +645,7 @@ pub fn read_all(bytes: &[u8]) -> Result<usize, String> {
 
         [
             message.call(None).is_ok(),
-            message.user().is_some(),
+            message.user().is_ok(),
             message.time_ms().is_ok(),
             attributes(message).is_ok(),
         ] == [true; 4]

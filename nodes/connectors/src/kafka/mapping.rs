@@ -45,13 +45,19 @@ impl Mapping {
 
 #[cfg(test)]
 mod tests {
+    use featureops_values::IdFlaw;
+
     use super::*;
 
     #[test]
     fn reads_a_segment_track_event() {
         let record = br#"{"anonymousId": "a", "userId": "zo\u00eb", "event": "Order Completed", "context": {"event": 1},
             "timestamp": "1970-01-01T01:00:02.5+01:00", "properties": {"value": null, "revenue": "19.99"}}"#;
-        let event = Mapping::default().reader().record(record).unwrap();
+        let mut spare = String::new();
+        let event = Mapping::default()
+            .reader()
+            .record(record, &mut spare)
+            .unwrap();
         assert_eq!(event.event().unwrap(), "Order Completed");
         assert_eq!(event.user().unwrap(), "zoë");
         assert_eq!(
@@ -67,7 +73,11 @@ mod tests {
             let record = format!(
                 r#"{{"login": "", "who": {{"id": 9007199254740993}}, "at": {time}, "plan": "pro"}}"#
             );
-            let event = mapping.reader().record(record.as_bytes()).unwrap();
+            let mut spare = String::new();
+            let event = mapping
+                .reader()
+                .record(record.as_bytes(), &mut spare)
+                .unwrap();
             assert_eq!(event.user().unwrap(), "9007199254740993");
             assert_eq!(event.time_ms(), Ok(Some(1_800_000_000_000)));
             let properties: serde_json::Value =
@@ -77,6 +87,28 @@ mod tests {
         for invalid in ["usr=id", "user", "user=a..b", "user=a|"] {
             assert!(Mapping::parse(invalid).is_err(), "{invalid}");
         }
+    }
+
+    #[test]
+    fn a_flawed_value_costs_no_other_field() {
+        // The schema's id holds a quote and a byte that is not UTF-8.
+        let record = b"\0\0\0\x22\xff{\"properties\": {\"\\ud83d\": 1, \"value\": NaN, \"total\": 4}, \"userId\": \"caf\xe9\"}";
+        let mut spare = String::new();
+        let event = Mapping::default()
+            .reader()
+            .record(record, &mut spare)
+            .unwrap();
+        assert_eq!(event.user().unwrap(), "caf\u{fffd}");
+        assert_eq!(event.value(), Some(4.0));
+
+        // This one passes the parser that only skips strings.
+        let record = br#"{"properties": {"\ud83d": 1, "total": 4}, "userId": "ada\ude00"}"#;
+        let event = Mapping::default()
+            .reader()
+            .record(record, &mut spare)
+            .unwrap();
+        assert_eq!(event.user().unwrap(), "ada\u{fffd}");
+        assert_eq!(event.value(), Some(4.0));
     }
 
     #[test]
@@ -93,7 +125,7 @@ mod tests {
             assert!(
                 !Mapping::default()
                     .reader()
-                    .record(record)
+                    .record(record, &mut String::new())
                     .unwrap_err()
                     .contains("secret")
             );
@@ -101,8 +133,12 @@ mod tests {
 
         let record =
             br#"{"userId": ["secret"], "timestamp": "secret", "properties": {"value": "secret"}}"#;
-        let event = Mapping::default().reader().record(record).unwrap();
-        assert_eq!(event.user(), None);
+        let mut spare = String::new();
+        let event = Mapping::default()
+            .reader()
+            .record(record, &mut spare)
+            .unwrap();
+        assert_eq!(event.user(), Err(IdFlaw::WrongType));
         assert_eq!(event.value(), None);
         assert!(!event.time_ms().unwrap_err().contains("secret"));
     }

@@ -3,8 +3,10 @@
 use std::borrow::Cow;
 use std::fmt;
 
+use featureops_values::json::read;
+use featureops_values::{IdFlaw, UnitId};
+use serde::Deserializer as _;
 use serde::de::{MapAccess, Visitor};
-use serde::{Deserialize, Deserializer as _};
 use serde_json::value::RawValue;
 
 /// Paths of one field whose values are all kept, because the first may be of no use.
@@ -66,9 +68,6 @@ impl Node {
     }
 }
 
-#[derive(Deserialize)]
-struct Text<'a>(#[serde(borrow)] Cow<'a, str>);
-
 struct Members<F>(F);
 
 impl<'a, F: FnMut(Cow<'a, str>, &'a str) -> serde_json::Result<()>> Visitor<'a> for Members<F> {
@@ -79,8 +78,9 @@ impl<'a, F: FnMut(Cow<'a, str>, &'a str) -> serde_json::Result<()>> Visitor<'a> 
     }
 
     fn visit_map<A: MapAccess<'a>>(mut self, mut map: A) -> Result<(), A::Error> {
-        while let Some((Text(key), value)) = map.next_entry::<_, &RawValue>()? {
-            self.0(key, value.get()).map_err(serde::de::Error::custom)?;
+        while let Some((key, value)) = map.next_entry::<&RawValue, &RawValue>()? {
+            let name = scalar(key.get()).unwrap_or_default();
+            self.0(name, value.get()).map_err(serde::de::Error::custom)?;
         }
         Ok(())
     }
@@ -102,8 +102,28 @@ pub(super) fn members<'a>(
 /// Numbers keep their digits, so a 64-bit user id is not rounded.
 pub(super) fn scalar(json: &str) -> Option<Cow<'_, str>> {
     match json.as_bytes().first()? {
-        b'"' => serde_json::from_str(json).ok().map(|Text(text)| text),
+        b'"' if !json.contains('\\') => json.get(1..json.len() - 1).map(Cow::Borrowed),
+        // The parser that skipped this string has let half of a surrogate pair pass.
+        b'"' => read(json.as_bytes(), |text| {
+            serde_json::from_slice::<String>(text)
+        })
+        .ok()
+        .map(Cow::Owned),
         b'{' | b'[' => None,
         _ => Some(Cow::Borrowed(json)),
     }
+}
+
+/// The id that a JSON value stands for. The number 17.0 is the id 17, as in an evaluation.
+pub(super) fn unit_id(json: &str) -> Result<Cow<'_, str>, IdFlaw> {
+    let text = scalar(json).ok_or(IdFlaw::WrongType)?;
+    let is_integer = || json.bytes().all(|byte| matches!(byte, b'-' | b'0'..=b'9'));
+    if json.starts_with('"') || is_integer() {
+        UnitId::of_text(&text)?;
+        return Ok(text);
+    }
+
+    // Only a number beyond a double's range fails here.
+    let value: serde_json::Value = serde_json::from_str(json).map_err(|_| IdFlaw::Missing)?;
+    Ok(UnitId::of_json(&value)?.as_str().to_owned().into())
 }

@@ -69,8 +69,11 @@ pub fn translate(host: &Arc<Host>, polled: Polled) -> Result<Translated> {
                 ..Arrival::default()
             };
 
-            let add =
-                |record: &[u8]| events.add(&settings.mapping.reader().record(record)?, arrival);
+            let add = |record: &[u8]| {
+                let mut spare = String::new();
+                let parsed = settings.mapping.reader().record(record, &mut spare)?;
+                events.add(&parsed, arrival)
+            };
             match message.value.as_deref().map_or(Ok(false), add) {
                 Ok(is_used) => skipped += u64::from(!is_used),
                 Err(reason) => drop(errors.insert(index, reason)),
@@ -147,7 +150,10 @@ fn add_attributes(host: &Host, guarded: &mut Guarded, sources: &[usize], message
         let record = sources
             .get(index as usize)
             .and_then(|source| messages.get(*source)?.value.as_deref());
-        if let Some(message) = record.and_then(|record| mapping.reader().record(record).ok()) {
+        let mut spare = String::new();
+        if let Some(record) = record
+            && let Ok(message) = mapping.reader().record(record, &mut spare)
+        {
             let wanted = |name: &str| names.contains(name);
             let mut read = Attributes::new(&wanted)
                 .properties(&message)

@@ -22,7 +22,7 @@ use featureops_api::flagd::evaluation::v2::service_server::{
     Service as _, ServiceServer as ServerV2,
 };
 use featureops_api::flagd::evaluation::{v1, v2};
-use featureops_values::json::{Json as Written, Object, object, read};
+use featureops_values::json::{Json as Written, Object, object};
 use prost_types::{Struct, Value};
 use serde_json::{Map, Value as Json, json};
 use tonic::metadata::MetadataMap;
@@ -282,7 +282,9 @@ impl Asked {
         let invalid = |what: &str| {
             Status::invalid_argument(format!("{what}, e.g. {{\"flagKey\": \"banner\"}}"))
         };
-        let Ok(Json::Object(mut fields)) = read(&body, |text| serde_json::from_slice(text)) else {
+        let parsed =
+            featureops_values::json::read(&body, |text| serde_json::from_slice::<Json>(text));
+        let Ok(Json::Object(mut fields)) = parsed else {
             return Err(invalid("the body is not a JSON object"));
         };
 

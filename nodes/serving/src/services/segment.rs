@@ -228,7 +228,8 @@ fn environment<'a>(headers: &'a HeaderMap, grant: Option<&'a Grant>) -> Result<&
 async fn receive(host: Arc<Host>, request: Request) -> Result<Value, Status> {
     let (request, body) = request.into_parts();
     let bytes = read(&request.headers, body, MAX_BATCH_BYTES).await?;
-    let body = Body::read(&bytes).map_err(invalid)?;
+    let mut repaired = String::new();
+    let body = Body::read(&bytes, &mut repaired).map_err(invalid)?;
     let grant = authenticate(&host, &request, &body)?;
 
     // Everyone who sees the image can read its address, and any page can load it.
@@ -297,6 +298,10 @@ async fn receive(host: Arc<Host>, request: Request) -> Result<Value, Status> {
 
         held.push(hold(&request, converted.take_bytes())?);
     }
+
+    // No budget counts this copy, so it must not wait for the log.
+    drop(body);
+    drop(repaired);
 
     while let Some((batch, envelope, sources)) = converted.next_batch() {
         let answer = Facts(Arc::clone(&host))

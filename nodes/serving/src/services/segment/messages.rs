@@ -18,6 +18,7 @@ use featureops_proto::internal::TRAITS_EVENT;
 use featureops_proto::log::event_log::Source;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{Exposure, FactBatch, Outcome, Verdict};
+use featureops_values::IdFlaw;
 use prost_types::value::Kind;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -170,9 +171,10 @@ impl<'a> Converted<'a> {
 
     /// An outcome with what every call has, and without attributes.
     fn common(&self, message: &Message<'_>, arrival: Arrival) -> Result<Outcome, String> {
-        let unit = message
-            .user()
-            .ok_or_else(|| self.missing("user", "the message needs a userId or an anonymousId"))?;
+        let unit = message.user().map_err(|flaw| match flaw {
+            IdFlaw::Missing => self.missing("user", "the message needs a userId or an anonymousId"),
+            _ => format!("the user's id {flaw}"),
+        })?;
         let time_ms = message
             .time_ms()?
             .map(|time_ms| time_ms.saturating_add(arrival.skew_ms))
@@ -203,7 +205,7 @@ impl<'a> Converted<'a> {
     /// What is wrong with the message.
     pub fn add(&mut self, message: &Message<'_>, arrival: Arrival) -> Result<bool, String> {
         let intake = self.registry.intake();
-        let link = message.anonymous().zip(message.user());
+        let link = message.anonymous().zip(message.user().ok());
         let link = link.filter(|(anonymous, user)| anonymous != user);
         let call = match message.call(arrival.route) {
             Ok(call) => call,
@@ -225,7 +227,7 @@ impl<'a> Converted<'a> {
             Call::Track => message.event().unwrap_or_default(),
             Call::Page => Cow::Borrowed("page"),
             Call::Screen => Cow::Borrowed("screen"),
-            Call::Identify | Call::Group | Call::Alias if message.user().is_none() => {
+            Call::Identify | Call::Group | Call::Alias if message.user().is_err() => {
                 return if self.topic.is_some() {
                     Ok(false)
                 } else {
