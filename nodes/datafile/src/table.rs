@@ -4,6 +4,7 @@ use std::path::Path;
 use std::sync::mpsc::{Receiver, sync_channel};
 use std::thread::JoinHandle;
 
+use featureops_proto::internal::cut::Cut;
 use featureops_text::nearest::nearest;
 use featureops_values::time::{any_time, event_time};
 use prost_types::Timestamp;
@@ -194,19 +195,10 @@ pub(crate) fn no_column(name: &str, names: &[String]) -> String {
     let hint = nearest(name, names.iter().map(String::as_str)).map_or_else(String::new, |near| {
         format!(" (did you mean '{}'?)", excerpt(near))
     });
-    let listed: Vec<String> = names
-        .iter()
-        .take(LISTED_COLUMNS)
-        .map(|name| excerpt(name))
-        .collect();
-    let more = if names.len() > LISTED_COLUMNS {
-        ", …"
-    } else {
-        ""
-    };
+    let listed = Cut::new(names, LISTED_COLUMNS).map(|name| excerpt(name));
     format!(
-        "has no column '{name}'{hint}; its columns are {}{more}",
-        listed.join(", ")
+        "has no column '{name}'{hint}; its columns are {}",
+        listed.joined(", ")
     )
 }
 

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::flag::is_plain;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{self, ValueType, rule};
@@ -344,16 +345,11 @@ pub(crate) fn index_of(
     match find(variants, name) {
         Some(index) => Ok(index),
         None => {
-            let known: Vec<&str> = variants
-                .iter()
-                .take(8)
-                .map(|variant| variant.name.as_ref())
-                .collect();
-
+            let known = Cut::new(variants, 8).map(|variant| &variant.name);
             refused(
                 path(),
                 name,
-                format_args!("no such variant; this flag has {}", known.join(", ")),
+                format_args!("no such variant; this flag has {}", known.joined(", ")),
             )
         }
     }

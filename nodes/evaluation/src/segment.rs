@@ -14,6 +14,7 @@
 
 use std::sync::Arc;
 
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{self, ExplainStep};
 use featureops_proto::{Collection, Name};
@@ -465,14 +466,13 @@ impl Members for Asking<'_, '_> {
         };
         let contained = ids.iter().any(|id| self.contains(id, trace));
         trace.step(|| {
-            let some: Vec<&str> = ids.iter().take(8).map(AsRef::as_ref).collect();
-            let more = if ids.len() > some.len() { ", …" } else { "" };
+            let named = Cut::new(ids.iter(), 8).joined(", ");
             let verdict = if contained == wanted {
                 "holds"
             } else {
                 "does not hold"
             };
-            let finding = format!("{} {}{more} {verdict}", test.operator(), some.join(", "));
+            let finding = format!("{} {named} {verdict}", test.operator());
             step("condition", finding, contained == wanted)
         });
         Some(contained == wanted)

@@ -5,6 +5,7 @@ use std::path::Path;
 use clap::Args;
 use featureops_datafile::reading::shown;
 use featureops_datafile::{Options, Row, Table};
+use featureops_proto::internal::cut::more_text;
 
 use crate::failure::Failure;
 use crate::session::progress;
@@ -110,11 +111,8 @@ impl RowReport {
             self.malformed, self.rows
         ));
         failure.notes.clone_from(&self.errors);
-        if self.malformed > LISTED {
-            failure
-                .notes
-                .push(format!("and {} more", self.malformed - LISTED));
-        }
+        let left_out = self.malformed.saturating_sub(LISTED);
+        failure.notes.extend(more_text(left_out as usize));
         if !skip {
             return Err(failure.note("nothing was sent; correct the file, or add --skip-malformed"));
         }

@@ -1,5 +1,6 @@
 //! The words for which nodes and relays have applied a trip.
 
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::TripReach;
 use featureops_proto::v1::trip_reach::Server;
 
@@ -36,16 +37,12 @@ pub fn unconfirmed(reach: &TripReach) -> Vec<String> {
         .filter(|server| !server.applied)
         .collect();
 
-    let mut lines: Vec<String> = missing
-        .iter()
-        .take(MAX_NAMED)
+    let (mut lines, others) = Cut::new(&missing, MAX_NAMED)
         .map(|server| format!("not confirmed by {}: {}", server.name, server.problem))
-        .collect();
-
-    lines.extend(
-        (missing.len() > MAX_NAMED)
-            .then(|| format!("not confirmed by {} more", missing.len() - MAX_NAMED)),
-    );
+        .into_parts();
+    if others > 0 {
+        lines.push(format!("not confirmed by {others} more"));
+    }
 
     lines.extend((!missing.is_empty()).then(|| {
         "applications that can reach only those may still serve the earlier variants".to_owned()

@@ -18,6 +18,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::names;
 use featureops_proto::v1::{self, ValueType};
 use featureops_proto::{Collection, Name};
@@ -444,11 +445,10 @@ fn default_variant(
     };
 
     if !variants.contains_key(&name) {
-        let known: Vec<&str> = variants.keys().take(8).map(String::as_str).collect();
-        let known = if known.is_empty() {
+        let known = if variants.is_empty() {
             "none".to_owned()
         } else {
-            known.join(", ")
+            Cut::new(variants.keys(), 8).joined(", ")
         };
 
         return refused(

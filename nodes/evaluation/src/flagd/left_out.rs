@@ -3,6 +3,7 @@
 //! It covers the omissions that a flag's author cannot see: segment lists, and prerequisites that flagd's
 //! rules cannot express.
 
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::internal::flag::serves_safe;
 use featureops_proto::v1;
 
@@ -39,13 +40,12 @@ pub fn left_out(
     segments: &[v1::Segment],
 ) -> Vec<LeftOut> {
     let by_flag = left_out_of(flags, environment, segments);
-    let mut all = flags.iter().flat_map(&by_flag);
-    let mut told: Vec<LeftOut> = all.by_ref().take(limits::MAX_WARNINGS).collect();
-    let more = all.count();
-    if more > 0
+    let all = flags.iter().flat_map(&by_flag);
+    let (mut told, left_out) = Cut::new(all, limits::MAX_WARNINGS).into_parts();
+    if let Some(more) = more_text(left_out)
         && let Some(last) = told.last_mut()
     {
-        last.message = format!("{}; and {more} more", last.message);
+        last.message = format!("{}; {more}", last.message);
     }
     told.shrink_to_fit();
     told

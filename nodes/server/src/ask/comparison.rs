@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use featureops_language::FlagState;
 use featureops_language::request::Step;
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::internal::flag::{differing, serving};
 use featureops_proto::v1::{AskResponse, Flag};
 use featureops_text::format::{key_of, plural};
@@ -142,15 +143,12 @@ pub fn give(
         plural(all.len() as u64, "flag")
     );
 
-    let more =
-        (lines.len() > MAX_LISTED).then(|| format!("  and {} more", lines.len() - MAX_LISTED));
+    let (shown, left_out) = Cut::new(lines, MAX_LISTED).into_parts();
+    let more = more_text(left_out).map(|more| format!("  {more}"));
     Ok(AskResponse {
         flags,
         ..answer(&Vec::from_iter(
-            [heading]
-                .into_iter()
-                .chain(lines.into_iter().take(MAX_LISTED))
-                .chain(more),
+            [heading].into_iter().chain(shown).chain(more),
         ))
     })
 }

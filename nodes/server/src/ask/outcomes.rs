@@ -8,6 +8,7 @@ use featureops_automation::memory;
 use featureops_language::request::Step;
 use featureops_language::selection::{self, Movement, Outcome};
 use featureops_memory::query::{is_person, letters};
+use featureops_proto::internal::cut::more_text;
 use featureops_proto::v1::experiment::State;
 use featureops_proto::v1::experiment_filter::{Moment, Origin};
 use featureops_proto::v1::experiment_result::Reading;
@@ -412,7 +413,7 @@ pub async fn listing(caller: &Caller, step: &Step) -> Result<Vec<String>, Status
             .iter()
             .map(|outcome| line(caller, outcome)),
     );
-    lines.extend((found.omitted > 0).then(|| format!("  and {} more", found.omitted)));
+    lines.extend(more_text(found.omitted as usize).map(|more| format!("  {more}")));
     lines.extend(
         found
             .notes

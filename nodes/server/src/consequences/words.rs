@@ -3,6 +3,7 @@
 use featureops_automation::insights::standing_text;
 use featureops_core::gather::gaps_text;
 use featureops_proto::internal::PRODUCTION;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::timestamp;
 use featureops_proto::v1::{TokenDependent, token_dependent};
 use featureops_state::State;
@@ -311,11 +312,7 @@ fn schedule_ahead(
 }
 
 fn listed(names: &[String]) -> String {
-    let shown = names.get(..MAX_NAMES).unwrap_or(names).join(", ");
-    match names.len().saturating_sub(MAX_NAMES) {
-        0 => shown,
-        more => format!("{shown} and {more} more"),
-    }
+    Cut::new(names, MAX_NAMES).joined(", ")
 }
 
 fn built_on(finding: &Finding, variant: &str, dependent: &Dependent) -> String {

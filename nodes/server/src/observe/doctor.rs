@@ -119,13 +119,10 @@ impl Finding {
 }
 
 /// The first few problems in one line. `None` without any.
-fn some_of(mut problems: impl Iterator<Item = String>) -> Option<String> {
+fn some_of(problems: impl Iterator<Item = String>) -> Option<String> {
     const NAMED: usize = 5;
-    let named = Vec::from_iter(problems.by_ref().take(NAMED)).join("; ");
-    match problems.count() {
-        0 => Some(named).filter(|named| !named.is_empty()),
-        more => Some(format!("{named}; and {more} more")),
-    }
+    let problems = Cut::new(problems, NAMED);
+    (problems.total() > 0).then(|| problems.joined("; "))
 }
 
 /// The checks whose details can name a flag or an experiment. So can that of a task which has failed.

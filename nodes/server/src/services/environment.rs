@@ -21,6 +21,7 @@ use featureops_core::sent::{Sent, sent};
 use featureops_core::{Write, refusal};
 use featureops_evaluation::CompileError;
 use featureops_evaluation::flagd::{self, LeftOut};
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::names as resource_names;
 use featureops_proto::log::{self, CompiledAgainst, Done, entry};
 use featureops_proto::v1::{
@@ -417,14 +418,7 @@ impl Environments {
 
         if !merge.conflicting.is_empty() {
             let count = merge.conflicting.len();
-            let names = merge
-                .conflicting
-                .iter()
-                .take(20)
-                .cloned()
-                .collect::<Vec<_>>()
-                .join(", ");
-
+            let names = Cut::new(&merge.conflicting, 20).joined(", ");
             let message = format!(
                 "nothing was imported, because the file conflicts with {count} of the flags and segments here: {names}; \
                  choose whether to keep those as they are here, or to take the file's"

@@ -21,6 +21,7 @@ use featureops_history::entries::{part_id, path};
 use featureops_history::format::Table;
 use featureops_history::internal::verify;
 use featureops_history::source::Files as _;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::units::DAY_MS;
 use featureops_proto::log::{HistoryCheck, HistoryPart, history_part};
 use featureops_state::State;
@@ -268,14 +269,9 @@ pub(super) async fn run(host: &Host, leads: bool) -> Result<Checked> {
     };
 
     for lines in [&mut problems, &mut notes] {
-        let more = lines.len().saturating_sub(MAX_LINES);
-        *lines = lines
-            .iter()
-            .take(MAX_LINES)
+        *lines = Cut::new(lines.iter(), MAX_LINES)
             .map(|line| shorten(line))
-            .collect();
-
-        lines.extend((more > 0).then(|| format!("and {more} more")));
+            .lines();
     }
 
     let report = HistoryCheck {

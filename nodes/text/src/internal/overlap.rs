@@ -1,5 +1,6 @@
 //! What an import of past results does to the memory. Each sentence is true both before and after the import.
 
+use featureops_proto::internal::cut::more_text;
 use featureops_proto::v1::MemoryOverlap;
 use featureops_proto::v1::memory_overlap::Experiments;
 
@@ -7,20 +8,18 @@ use crate::format::plural;
 
 const MAX_NAMED: usize = 5;
 
-/// Such as `7 experiments (a, b, c, d, e and 2 more)`.
+/// Such as `7 experiments (a, b, c, d, e, and 2 more)`.
 fn listed(experiments: &Experiments) -> String {
-    let named: Vec<String> = experiments
+    let mut named: Vec<String> = experiments
         .ids
         .iter()
         .take(MAX_NAMED)
         .map(|id| id.replace(char::is_control, " "))
         .collect();
-    let more = match (experiments.count as usize).saturating_sub(named.len()) {
-        0 => String::new(),
-        more => format!(" and {more} more"),
-    };
+    let left_out = (experiments.count as usize).saturating_sub(named.len());
+    named.extend(more_text(left_out));
     let total = plural(experiments.count.into(), "experiment");
-    format!("{total} ({}{more})", named.join(", "))
+    format!("{total} ({})", named.join(", "))
 }
 
 /// What the memory loses, if anything.

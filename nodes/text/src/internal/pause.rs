@@ -1,5 +1,6 @@
 //! What a paused experiment still does.
 
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::Experiment;
 
 use crate::format::share_text;
@@ -15,13 +16,11 @@ pub fn who_is_served(experiment: &Experiment, name_of: impl Fn(&str) -> String) 
         let shares = allocation.weights_basis_points.iter();
         allocation.variants.iter().zip(shares).skip(1)
     });
-    let mut shares: Vec<String> = served
+    let shares = served
         .filter(|(_, share)| **share > 0)
-        .map(|(variant, share)| format!("{} get '{}'", share_text(*share), name_of(variant)))
-        .collect();
-    if shares.len() > MAX_NAMED {
-        let others = shares.len() - MAX_NAMED;
-        shares.truncate(MAX_NAMED);
+        .map(|(variant, share)| format!("{} get '{}'", share_text(*share), name_of(variant)));
+    let (mut shares, others) = Cut::new(shares, MAX_NAMED).into_parts();
+    if others > 0 {
         shares.push(format!("some get one of {others} more"));
     }
 

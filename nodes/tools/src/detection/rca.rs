@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use featureops_detection::rca::{Series, rank, rank_against_distant_baseline};
 use featureops_plot::charts::bars;
+use featureops_proto::internal::cut::Cut;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Tone};
 use featureops_terminal::settings::Output;
@@ -175,12 +176,12 @@ pub fn run(output: Option<Output>, args: &RcaArgs) -> Result<(), Failure> {
             }
 
             if !pairs.is_empty() {
-                let names: Vec<&str> = pairs.keys().copied().take(SHOWN_ROWS).collect();
+                let names = Cut::new(pairs.keys(), SHOWN_ROWS);
                 page.line(
                     Tone::Warn,
                     format!(
                         "Not compared, because one file lacks their values: {}.",
-                        names.join(", ")
+                        names.joined(", ")
                     ),
                 );
             }

@@ -8,6 +8,7 @@ use featureops_detection::Moments;
 use featureops_guard::Measured;
 use featureops_guard::backtest::{self, Backtest, Step};
 use featureops_plot::charts::{Panel, lines};
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::internal::series::has_known_direction;
 use featureops_proto::v1::guard_rule::Source;
 use featureops_proto::v1::{GuardAction, GuardArm, GuardReading, GuardRule};
@@ -498,14 +499,12 @@ fn decision_row(recording: &Recording, decision: &Step) -> Vec<Cell> {
             digits(finding.expected, 3)
         )
     });
-    let more = (findings.len() > SHOWN_METRICS)
-        .then(|| format!("{} more", findings.len() - SHOWN_METRICS));
     vec![
         Cell::new(recording.label(decision.period as usize)),
         Cell::new(&decision.variant),
         Cell::new(action(decision)),
         Cell::number(format!("{:.0}%", 100.0 * decision.breach_probability)),
-        Cell::new(shown.chain(more).collect::<Vec<_>>().join(", ")),
+        Cell::new(shown.joined(", ")),
     ]
 }
 

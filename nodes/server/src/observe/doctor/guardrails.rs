@@ -1,7 +1,7 @@
 //! Checks that guardrails have data, that telemetry is kept, and that the stores have room.
 
 use featureops_automation::guard::health;
-use featureops_proto::internal::cut::Cut;
+use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::telemetry::DROPS;
@@ -18,7 +18,8 @@ fn guardrails(state: &State, host: &Host) -> Option<Finding> {
     let guarded = Some(state.guarded_flags().len()).filter(|count| *count > 0)?;
     let blind = health::blind_flags(state);
     let lost = host.guards.lost();
-    let named = blind.iter().take(MAX_NAMED).filter_map(|stored_health| {
+    let (shown, left_out) = Cut::new(&blind, MAX_NAMED).into_parts();
+    let named = shown.into_iter().filter_map(|stored_health| {
         Some(format!(
             "{}/{}: {}",
             stored_health.environment,
@@ -28,9 +29,7 @@ fn guardrails(state: &State, host: &Host) -> Option<Finding> {
     });
 
     let mut faults: Vec<String> = named.collect();
-    faults.extend(
-        (blind.len() > MAX_NAMED).then(|| format!("{} more flags", blind.len() - MAX_NAMED)),
-    );
+    faults.extend(more_text(left_out).map(|more| format!("{more} flags")));
     let is_recent = lost.outcomes > 0 && state.log_time_ms() - lost.last_ms < RECENT_MS;
     faults.extend(
         is_recent.then(|| format!("this node was too busy to sum {} events", lost.outcomes)),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use featureops_actors::directory::Standing;
 use featureops_actors::supervisor::{SUSPENSION, TaskHealth};
 use featureops_core::ESSENTIAL_TASKS;
+use featureops_proto::internal::cut::Cut;
 use featureops_proto::v1::node_health::Check;
 use featureops_text::format::plural;
 
@@ -78,11 +79,6 @@ fn check(kind: &str, tasks: &[&TaskHealth]) -> Check {
         };
     }
 
-    if failures.len() > MAX_NAMED {
-        let more = failures.split_off(MAX_NAMED).len();
-        failures.push(format!("and {more} more"));
-    }
-
     let remedy = format!(
         "this work is not being done; a suspended task is tried again every {} minutes. Report the failure from the \
          process log; if it lasts, restart the node or drain it so that its flags move to another",
@@ -93,7 +89,7 @@ fn check(kind: &str, tasks: &[&TaskHealth]) -> Check {
         name,
         ok: false,
         notice: false,
-        detail: failures.join("; "),
+        detail: Cut::new(failures, MAX_NAMED).joined("; "),
         remedy,
     }
 }

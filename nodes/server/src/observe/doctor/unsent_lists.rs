@@ -1,5 +1,6 @@
 //! Names the lists and sign-ins that providers and relays cannot receive, and therefore lack in an outage.
 
+use featureops_proto::internal::cut::Cut;
 use featureops_serving::fronts::sync::user_sets::{Obstacle, Owner, unsent};
 use featureops_serving::host::Host;
 use featureops_state::client_hashes::MAX_SENT;
@@ -12,18 +13,16 @@ const MAX_NAMED: usize = 5;
 /// They only warn, because nodes still answer for these users.
 pub(super) fn findings(host: &Host) -> Vec<Finding> {
     let unsent = unsent(host);
-    let mut details = Vec::from_iter(unsent.iter().take(MAX_NAMED).map(
-        |(environment, owner, obstacle)| {
-            format!(
-                "warning: providers and relays need a node for {} in {environment}, because {}",
-                subject(host, owner),
-                cause(owner, *obstacle)
-            )
-        },
-    ));
+    let (shown, others) = Cut::new(&unsent, MAX_NAMED).into_parts();
+    let mut details = Vec::from_iter(shown.into_iter().map(|(environment, owner, obstacle)| {
+        format!(
+            "warning: providers and relays need a node for {} in {environment}, because {}",
+            subject(host, owner),
+            cause(owner, *obstacle)
+        )
+    }));
 
-    if unsent.len() > MAX_NAMED {
-        let others = unsent.len() - MAX_NAMED;
+    if others > 0 {
         details.push(format!("warning: the same holds for {others} more"));
     }
     let finding = |detail| Finding::note("lists for clients", detail);
