@@ -12,7 +12,7 @@ use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, print, progress};
 use featureops_text::format::{key_of, parse_lift, word_of};
 use featureops_text::internal::hints;
-use featureops_text::internal::outcome::{deciding_phase_text, earlier_comparison};
+use featureops_text::internal::outcome::deciding_text;
 use featureops_text::results::{ADJUSTED_MEANS, fallback, narrative};
 use featureops_text::span::moment_text;
 use featureops_tools::analyze::show::table_with_note;
@@ -199,11 +199,8 @@ pub(super) fn describe(page: &mut Page, analysis: &v1::ExperimentAnalysis, is_de
         );
     }
 
-    if analysis.state() == v1::experiment::State::Stopped
-        && let Some(last) = &analysis.result
-        && let Some(phase) = earlier_comparison(last, &analysis.earlier_phases)
-    {
-        page.line(Tone::Plain, deciding_phase_text(phase));
+    if let Some(earlier) = deciding_text(analysis.outcome.as_ref()) {
+        page.line(Tone::Plain, earlier);
     }
 
     match analysis.result.clone().filter(|_| is_default_test) {

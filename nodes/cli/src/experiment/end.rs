@@ -10,7 +10,6 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Page, Tone};
 use featureops_terminal::session::{Session, progress, verb};
 use featureops_text::check::is_personalized_rule;
-use featureops_text::internal::outcome::{deciding_phase, deciding_phase_text};
 use featureops_text::results::fallback;
 use featureops_text::rule::describe_rule_in_percent;
 
@@ -104,8 +103,11 @@ pub async fn run(
 
     if flag.is_some() {
         session.say(|page| {
-            if let Some(phase) = deciding_phase(&stopped, &result, &current.earlier_phases) {
-                page.line(Tone::Plain, deciding_phase_text(phase));
+            // After a dry run the experiment still runs, so its status does not yet let the earlier phase decide.
+            if let Some(outcome) = &current.outcome
+                && outcome.earlier_phase > 0
+            {
+                page.line(Tone::Plain, outcome.earlier_text.as_str());
             }
             results::describe(page, &result, current.log_time);
             phases::table(page, &current.earlier_phases);

@@ -108,7 +108,7 @@ pub fn describe(page: &mut Page, result: &ExperimentResult, now: Option<Timestam
 
 /// Says on standard error what speaks against shipping the variant, if anything does.
 pub fn warn_of_shipping(status: &ExperimentStatus, variant: &str) {
-    let result = shipping_result(&fallback::of_status(status), &status.earlier_phases);
+    let result = shipping_result(status.outcome.as_ref(), &fallback::of_status(status));
     let Some(caution) = text::caution(&result, variant) else {
         return;
     };

@@ -8,7 +8,7 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::Session;
 use featureops_text::format::{count_text, digits, key_of, part_text, plural, share_text};
-use featureops_text::internal::outcome::{all_users, deciding_phase, deciding_phase_text};
+use featureops_text::internal::outcome::deciding_text;
 use featureops_text::internal::result::says;
 use featureops_text::results::fallback;
 use featureops_text::span::moment_text;
@@ -55,21 +55,23 @@ fn describe(page: &mut Page, status: &v1::ExperimentStatus) {
     };
 
     let mut result = fallback::of_status(status).into_owned();
+    let outcome = status.outcome.as_ref();
+    let users = outcome.map_or(status.exposed_units, |outcome| outcome.last_phase_users);
     let (word, tone) = state(experiment);
     page.line(
         tone,
         format!(
             "{} is {word}: {} exposed users as of {}",
             key_of(&experiment.name),
-            count_text(all_users(&result, status.exposed_units)),
+            count_text(users),
             moment_text(status.log_time.as_ref())
         ),
     );
 
     super::conclusion::describe(page, status.conclusion.as_ref());
 
-    if let Some(phase) = deciding_phase(experiment, &result, &status.earlier_phases) {
-        page.line(Tone::Plain, deciding_phase_text(phase));
+    if let Some(earlier) = deciding_text(outcome) {
+        page.line(Tone::Plain, earlier);
     }
     results::add_commands(&mut result, &status.hygiene);
     result.variants.truncate(arms_in_use(status) - 1);

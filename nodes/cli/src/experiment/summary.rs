@@ -6,8 +6,6 @@ use featureops_terminal::failure::{Exit, Failure};
 use featureops_terminal::page::{Cell, Page, Tone};
 use featureops_terminal::session::Session;
 use featureops_text::format::{count_text, key_of, word_of};
-use featureops_text::internal::outcome::{all_users, deciding_phase, phase_users};
-use featureops_text::results::fallback;
 use featureops_text::span::moment_text;
 
 use super::find;
@@ -115,11 +113,10 @@ fn row(summary: &v1::ExperimentSummary, outcome: Option<&v1::ExperimentOutcome>)
     let experiment = summary.experiment.clone().unwrap_or_default();
     let analysis = summary.analysis.clone().unwrap_or_default();
     let mut readings = outcome.map(find::readings_text).unwrap_or_default();
-    let last = fallback::of_analysis(&analysis);
-    let mut users = all_users(&last, analysis.arms.iter().map(|arm| arm.units).sum());
-    if let Some(phase) = deciding_phase(&experiment, &last, &analysis.earlier_phases) {
-        readings += &format!(" (phase {})", phase.number);
-        users = phase_users(phase);
+    let overall = analysis.outcome.as_ref();
+    let users = overall.map(|overall| count_text(overall.users));
+    if let Some(overall) = overall.filter(|overall| overall.earlier_decides) {
+        readings += &format!(" (phase {})", overall.earlier_phase);
     } else if let Some(earlier) = analysis.earlier_phases.last() {
         readings += &format!(" (phase {})", earlier.number + 1);
     }
@@ -128,7 +125,7 @@ fn row(summary: &v1::ExperimentSummary, outcome: Option<&v1::ExperimentOutcome>)
         Cell::new(key_of(&summary.name)),
         Cell::new(&experiment.flag),
         Cell::new(moment_text(experiment.end_time.as_ref())),
-        Cell::number(count_text(users)),
+        Cell::number(users.unwrap_or_default()),
         Cell::new(readings),
         Cell::new(&experiment.shipped_variant),
         Cell::new(if summary.archived {

@@ -1,6 +1,6 @@
 //! The list of experiments, each with its result.
 
-use featureops_text::internal::outcome::{deciding_phase, listed_effect_text};
+use featureops_text::internal::outcome::{deciding_result, listed_effect_text};
 use featureops_text::results::fallback;
 use v1::experiment::State;
 use v1::experiment_result::Reading;
@@ -22,10 +22,10 @@ const FILTERS: [(State, &str); 6] = [
 
 /// The result that stands for an experiment: the final one once it has ended, or else the current one.
 pub async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::ExperimentResult> {
-    let (last, earlier) = match super::final_analysis(cx, experiment).await? {
+    let (last, outcome) = match super::final_analysis(cx, experiment).await? {
         Some(analysis) => {
             let last = fallback::of_analysis(&analysis).into_owned();
-            (last, analysis.earlier_phases)
+            (last, analysis.outcome)
         }
         None if experiment.state() == State::Draft => return Ok(v1::ExperimentResult::default()),
         None => {
@@ -34,12 +34,11 @@ pub async fn result(cx: &Context, experiment: &v1::Experiment) -> Result<v1::Exp
                 .read_or_empty(v1::GetExperimentStatusRequest { name })
                 .await?;
             let last = fallback::of_status(&status).into_owned();
-            (last, status.earlier_phases)
+            (last, status.outcome)
         }
     };
 
-    let phase = deciding_phase(experiment, &last, &earlier);
-    Ok(phase.map_or(last, |phase| fallback::of_phase(phase).into_owned()))
+    Ok(deciding_result(outcome.as_ref(), &last).clone())
 }
 
 /// The query leaves out a campaign's holdout, and reads a variant that lost its traffic from an earlier phase.

@@ -23,7 +23,6 @@ mod uplift;
 
 use featureops_proto::internal::words::ChecklistPoint;
 use featureops_text::check::ship_point;
-use featureops_text::internal::outcome::all_users;
 use featureops_text::results::fallback;
 use v1::experiment::State;
 
@@ -246,10 +245,10 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
 
 /// The users of the result, which leaves out those of excluded segments.
 fn counted_users(experiment: &v1::Experiment, current: &v1::ExperimentStatus) -> u64 {
-    match &current.result {
-        Some(result) if !experiment.excluded_segments.is_empty() => result.enrolled_users,
-        Some(result) => all_users(result, current.exposed_units),
-        None => current.exposed_units,
+    match (&current.result, &current.outcome) {
+        (Some(result), _) if !experiment.excluded_segments.is_empty() => result.enrolled_users,
+        (_, Some(outcome)) => outcome.last_phase_users,
+        (_, None) => current.exposed_units,
     }
 }
 

@@ -1,7 +1,7 @@
 //! An experiment's results: the result message, then the lift over time, segments, and a bandit's traffic.
 
 use featureops_text::internal::automation;
-use featureops_text::internal::outcome::{deciding_phase, deciding_phase_text};
+use featureops_text::internal::outcome::deciding_text;
 use featureops_text::internal::result::says;
 use featureops_text::results::fallback;
 use v1::experiment::State;
@@ -45,10 +45,9 @@ pub async fn show(
         .chain([&current.promotion]);
 
     let breakdown = cx.url(&format!("experiments/{}/explore", cx.key()));
-    let deciding = deciding_phase(experiment, &result, &analysis.earlier_phases);
     Ok(html! {
-        @if let Some(phase) = deciding {
-            p.banner.info { (deciding_phase_text(phase)) }
+        @if let Some(earlier) = deciding_text(analysis.outcome.as_ref()) {
+            p.banner.info { (earlier) }
         }
         (effects::summary(&cx.names, &result, outcome(cx, experiment, &result, ship_limit)))
         @if analysis.stale {

@@ -60,7 +60,7 @@ pub async fn proposed_result(
 
 /// The result by which a person's ship is judged.
 pub fn judged_result(status: &v1::ExperimentStatus) -> v1::ExperimentResult {
-    shipping_result(&fallback::of_status(status), &status.earlier_phases)
+    shipping_result(status.outcome.as_ref(), &fallback::of_status(status))
 }
 
 /// What speaks against shipping the variant. Empty if nothing does.
