@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use featureops_api::unary;
-use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Options, Table};
 use featureops_proto::internal::names;
 use featureops_proto::v1;
@@ -16,6 +15,7 @@ use featureops_terminal::settings::Output;
 use featureops_terminal::table_args::{TableArgs, in_file};
 use featureops_text::format::count_text;
 use featureops_text::internal::sheet::{Cell, Sheet};
+use featureops_values::UnitId;
 use serde_json::json;
 
 #[derive(Debug, Subcommand)]
@@ -81,7 +81,7 @@ pub async fn run(session: &Session, command: UnitCommand) -> Result<(), Failure>
             table,
         } => {
             let keys = match file {
-                Some(path) => ids_of_cells(&read_keys(&path, &column, &table)?),
+                Some(path) => read_keys(&path, &column, &table)?.ids,
                 None => key,
             };
             erase(
@@ -100,41 +100,43 @@ pub async fn run(session: &Session, command: UnitCommand) -> Result<(), Failure>
             attribute,
             table,
         } => {
-            let (keys, ids) = match file {
-                Some(path) => {
-                    let cells = read_keys(&path, &column, &table)?;
-                    let ids = ids_of_cells(&cells);
-                    (cells, ids)
-                }
-                None => (keys.clone(), keys),
+            let Keys { written, ids } = match file {
+                Some(path) => read_keys(&path, &column, &table)?,
+                None => Keys {
+                    written: keys.clone(),
+                    ids: keys,
+                },
             };
-            hash(session, &keys, &ids, &attribute.unwrap_or_default()).await
+            hash(session, &written, &ids, &attribute.unwrap_or_default()).await
         }
     }
 }
 
-fn read_keys(path: &Path, column: &str, args: &TableArgs) -> Result<Vec<String>, Failure> {
+/// Users' keys as they were given, and the id that each stands for.
+#[derive(Default)]
+struct Keys {
+    written: Vec<String>,
+    ids: Vec<String>,
+}
+
+fn read_keys(path: &Path, column: &str, args: &TableArgs) -> Result<Keys, Failure> {
     let options = Options {
         expected: vec![column.to_owned()],
         ..args.options()
     };
     let mut table = Table::open(path, &options).map_err(in_file(path))?;
     let column = table.column(column).map_err(in_file(path))?;
-    let mut keys = Vec::new();
+    let mut keys = Keys::default();
     while let Some(row) = table.next_row().map_err(in_file(path))? {
-        keys.push(
-            row.text(column)
-                .ok_or_else(|| in_file(path)(row.error("has no id")))?
-                .to_owned(),
-        );
+        let cell = row
+            .text(column)
+            .ok_or_else(|| in_file(path)(row.error("has no id")))?;
+        let id = UnitId::of_cell(cell)
+            .map_err(|flaw| in_file(path)(row.error(&format!("has an id that {flaw}"))))?;
+        keys.ids.push(id.as_str().to_owned());
+        keys.written.push(cell.to_owned());
     }
     Ok(keys)
-}
-
-/// The ids that a load reads from these cells.
-fn ids_of_cells(cells: &[String]) -> Vec<String> {
-    let ids = cells.iter().map(|cell| without_fraction(cell).to_owned());
-    ids.collect()
 }
 
 /// Prints each key as it was given, with the hash of its id.

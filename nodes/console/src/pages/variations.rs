@@ -1,6 +1,7 @@
 //! Generated candidate values for a flag.
 
 use featureops_proto::internal::flag::set_fields;
+use featureops_values::pasted;
 use prost_types::value::Kind as ValueKind;
 use v1::variation_brief::Kind;
 
@@ -35,7 +36,7 @@ pub fn show(cx: &Context) -> Page {
 pub fn constraint_fields(cx: &Context) -> Html {
     html! {
         div.fields {
-            (cx.field("claims", "True claims that the text may use").example("Free shipping, 30-day returns"))
+            (cx.field("claims", "True claims that the text may use").example("Over 1,000 reviews").hint("One on each line.").area())
             (cx.field("banned", "Banned words").example("cheap, hurry"))
         }
     }
@@ -43,6 +44,7 @@ pub fn constraint_fields(cx: &Context) -> Html {
 
 pub fn brief(cx: &Context) -> v1::VariationBrief {
     let current = Some(cx.form.text("current")).filter(|text| !text.is_empty());
+    let claims = pasted::lines(cx.form.raw("claims"));
     v1::VariationBrief {
         kind: cx.form.choice("kind"),
         element: cx.form.text("element"),
@@ -51,7 +53,7 @@ pub fn brief(cx: &Context) -> v1::VariationBrief {
                 serde_json::from_str(&text).unwrap_or_else(|_| text.as_str().into()),
             )
         }),
-        claims: cx.form.list("claims"),
+        claims: claims.into_iter().map(str::to_owned).collect(),
         banned_words: cx.form.list("banned"),
         ..Default::default()
     }

@@ -2,6 +2,7 @@
 
 use featureops_analysis::run::stem_of;
 use featureops_text::internal::variant;
+use featureops_values::pasted;
 use prost_types::Value;
 use v1::ValueType;
 
@@ -108,10 +109,8 @@ pub fn submitted(
             .ok_or_else(|| invalid(TYPED, format!("The flag no longer has the variant {name}.")))?;
         Ok((name.clone(), value.clone()))
     });
-    let lines = cx.form.raw(TYPED).lines().map(str::trim);
-    let typed = lines
-        .filter(|line| !line.is_empty())
-        .map(|line| typed(flag, line));
+    let lines = pasted::lines(cx.form.raw(TYPED));
+    let typed = lines.into_iter().map(|line| typed(flag, line));
 
     let mut ideas: Vec<v1::CampaignVariant> = Vec::new();
     for idea in chosen.chain(typed) {

@@ -5,6 +5,7 @@ mod segment;
 pub mod values;
 
 use featureops_text::nearest::nearest;
+use featureops_values::pasted::item_text;
 use v1::condition::Operator;
 pub use values::ConditionForm;
 use values::{KINDS, Kind, Typed};
@@ -413,7 +414,7 @@ fn chip(value: &Typed) -> Html {
 
 fn suggestion(choice: &str) -> Html {
     html! {
-        button.suggestion type="button" data-suggest=(values::item_text(choice)) { "+ " (choice) }
+        button.suggestion type="button" data-suggest=(item_text(choice)) { "+ " (choice) }
     }
 }
 
@@ -437,6 +438,9 @@ fn chips(known: &Known, condition: &ConditionForm, error: Option<&str>) -> Html 
         (ui::first(&typed, CHIPS_MAX, chip))
         (ui::first(unused, SUGGESTIONS_MAX, suggestion))
         (ui::field_error(error))
+        @if let Some(left_out) = condition.left_out() {
+            small { (left_out) }
+        }
         @if let Some(doubt) = known.doubt(condition, &typed) {
             small.doubt { (doubt) }
         }

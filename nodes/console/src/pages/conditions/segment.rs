@@ -1,8 +1,8 @@
 //! A condition on segments, which are picked from a list.
 
+use featureops_values::pasted::{item_text, items};
 use v1::condition::Operator;
 
-use super::values::{item_text, items};
 use super::{ConditionForm, Known, joining_word, operator_options, remove_button};
 use crate::form::Form;
 use crate::pages::prelude::*;

@@ -1,11 +1,12 @@
 //! A condition as the text of its fields, and how that text becomes typed values.
 //!
-//! Values are separated by commas, tabs or lines. In several lines, a comma within a word belongs to it, as in `iPhone14,5`.
-//! A value in double quotes is exactly that text.
+//! Users' keys are read as in a segment's lists, and other values as [`pasted::items`].
 
 use featureops_evaluation::{Bound, TARGETING_KEY_ATTRIBUTE};
 use featureops_proto::internal::flag::plain_condition;
+use featureops_proto::internal::value::string_of;
 use featureops_values::json;
+use featureops_values::pasted::{self, Item, Pasted};
 use serde_json::Value;
 use v1::condition::Operator;
 
@@ -55,11 +56,6 @@ impl Default for ConditionForm {
     }
 }
 
-pub struct Item {
-    pub text: String,
-    is_quoted: bool,
-}
-
 /// A value as it was typed, and what it matches.
 pub struct Typed {
     pub label: String,
@@ -67,78 +63,15 @@ pub struct Typed {
     values: Vec<Value>,
 }
 
-/// Spreadsheets and web pages leave these around what is copied from them.
-fn is_blank(c: char) -> bool {
-    c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}')
+/// Says which heading of a pasted table was not taken for a user.
+pub fn left_out(list: &Pasted) -> Option<String> {
+    let heading = list.heading.as_ref()?;
+    Some(format!("The heading `{heading}` is left out."))
 }
 
-const fn is_separator(c: char) -> bool {
-    matches!(c, ',' | '\t' | '\n' | '\r')
-}
-
-/// The bytes of the unquoted value at the start of `text`.
-fn item_length(text: &str, has_lines: bool) -> usize {
-    let is_within_word = |at: usize| {
-        text.get(at + 1..)
-            .is_some_and(|after| after.starts_with(char::is_alphanumeric))
-    };
-    let ends_item = |(at, character): &(usize, char)| {
-        is_separator(*character) && !(has_lines && *character == ',' && is_within_word(*at))
-    };
-
-    text.char_indices()
-        .find(ends_item)
-        .map_or(text.len(), |(at, _)| at)
-}
-
-pub fn items(text: &str) -> Result<Vec<Item>, String> {
-    let mut items = Vec::new();
-    let mut rest = text;
-    let has_lines = text.trim_matches(is_blank).contains('\n');
-    loop {
-        rest = rest.trim_start_matches(|character| is_blank(character) || is_separator(character));
-        if rest.is_empty() {
-            return Ok(items);
-        }
-        let is_quoted = rest.starts_with('"');
-        let (text, end) = if is_quoted {
-            let mut stream = serde_json::Deserializer::from_str(rest).into_iter::<String>();
-            let start = || {
-                rest.lines()
-                    .next()
-                    .unwrap_or_default()
-                    .chars()
-                    .take(40)
-                    .collect::<String>()
-            };
-
-            let text = stream
-                .next()
-                .and_then(Result::ok)
-                .ok_or_else(|| format!("A closing quote is missing in {}.", start()))?;
-
-            (text, stream.byte_offset())
-        } else {
-            let item = rest.get(..item_length(rest, has_lines)).unwrap_or_default();
-            (item.trim_end_matches(is_blank).to_owned(), item.len())
-        };
-
-        items.push(Item { text, is_quoted });
-        rest = rest.get(end..).unwrap_or_default();
-    }
-}
-
-/// In quotes only if [`items`] would read it as something else.
-pub fn item_text(text: &str) -> String {
-    let is_bare = !text.contains(char::is_control)
-        && items(text).is_ok_and(
-            |items| matches!(items.as_slice(), [only] if !only.is_quoted && only.text == text),
-        );
-    if is_bare {
-        text.to_owned()
-    } else {
-        Value::from(text).to_string()
-    }
+/// Whether a condition's values are whole keys of users.
+fn names_users(attribute: &str, operator: Operator) -> bool {
+    attribute.trim() == TARGETING_KEY_ATTRIBUTE && is_equality(operator)
 }
 
 const fn is_ordering(operator: Operator) -> bool {
@@ -203,12 +136,18 @@ impl ConditionForm {
             values: values.join(", "),
         };
 
-        let show = |value: &prost_types::Value| match &value.kind {
-            Some(prost_types::value::Kind::StringValue(text)) => item_text(text),
-            _ => text::value_text(value),
+        let written = |write: fn(&str) -> String| -> Vec<String> {
+            let show = |value: &prost_types::Value| {
+                string_of(value).map_or_else(|| text::value_text(value), write)
+            };
+            condition.values.iter().map(show).collect()
         };
 
-        let all: Vec<String> = condition.values.iter().map(show).collect();
+        let all = if names_users(&condition.attribute, condition.operator()) {
+            written(pasted::id_text)
+        } else {
+            written(pasted::item_text)
+        };
         let mut merged = all.clone();
         merged.dedup();
         let simple = [
@@ -224,12 +163,7 @@ impl ConditionForm {
             .map(|(kind, values)| form(kind, values.clone()));
         forms
             .find(|form| form.parse().as_ref() == Ok(condition))
-            .unwrap_or_else(|| {
-                form(
-                    Kind::Mixed,
-                    condition.values.iter().map(text::value_text).collect(),
-                )
-            })
+            .unwrap_or_else(|| form(Kind::Mixed, written(pasted::quoted)))
     }
 
     pub const fn is_about_segments(&self) -> bool {
@@ -246,14 +180,32 @@ impl ConditionForm {
         !self.is_about_segments()
     }
 
+    /// `None` unless the values are users' keys as text.
+    fn users(&self) -> Option<Result<Pasted, String>> {
+        let is_text = matches!(self.kind, Kind::Automatic | Kind::Text);
+        (is_text && names_users(&self.attribute, self.operator))
+            .then(|| pasted::ids(&self.values, ""))
+    }
+
+    /// Says what was pasted with the users' keys, and is not among the values.
+    pub fn left_out(&self) -> Option<String> {
+        left_out(&self.users()?.ok()?)
+    }
+
     pub fn typed(&self) -> Result<Vec<Typed>, String> {
         if matches!(self.operator, Operator::Exists | Operator::NotExists) {
             return Ok(Vec::new());
         }
-        items(&self.values)?
-            .into_iter()
-            .map(|item| self.type_of(item))
-            .collect()
+
+        let as_text = |text| Item {
+            text,
+            is_quoted: true,
+        };
+        let items = match self.users() {
+            Some(users) => users?.ids.into_iter().map(as_text).collect(),
+            None => pasted::items(&self.values)?,
+        };
+        items.into_iter().map(|item| self.type_of(item)).collect()
     }
 
     fn type_of(&self, Item { text, is_quoted }: Item) -> Result<Typed, String> {
@@ -283,9 +235,7 @@ impl ConditionForm {
                 }
             }
             _ if is_quoted => Kind::Text,
-            Kind::Automatic => match literal(&text).filter(|_| {
-                is_equality(self.operator) && self.attribute.trim() != TARGETING_KEY_ATTRIBUTE
-            }) {
+            Kind::Automatic => match literal(&text).filter(|_| is_equality(self.operator)) {
                 Some(other) => {
                     return typed(
                         if other.is_number() {
@@ -373,31 +323,13 @@ impl ConditionForm {
 
 #[cfg(test)]
 mod tests {
-    #[test]
-    fn a_comma_within_a_word_separates_only_in_a_single_line() {
-        let texts = |typed| {
-            Vec::from_iter(
-                super::items(typed)
-                    .unwrap()
-                    .into_iter()
-                    .map(|item| item.text),
-            )
-        };
-
-        assert_eq!(
-            texts("iPhone14,5\niPhone15,2,\nDE, AT"),
-            ["iPhone14,5", "iPhone15,2", "DE", "AT"]
-        );
-        assert_eq!(texts("DE,AT\n"), ["DE", "AT"]);
-    }
-
     use featureops_evaluation::{Context, Snapshot, compile, evaluate_flag};
     use featureops_proto::v1;
     use featureops_text::rule::{describe_clause, parse_clause};
     use featureops_values::json;
     use proptest::prelude::*;
 
-    use super::{ConditionForm, Operator, Value, item_text};
+    use super::{ConditionForm, Operator, Value, names_users, pasted};
 
     fn form(attribute: &str, operator: Operator, values: &str) -> ConditionForm {
         ConditionForm {
@@ -505,7 +437,7 @@ mod tests {
 
     #[test]
     fn a_condition_from_elsewhere_is_saved_unchanged() {
-        let text = r#"a in ["1", 2, "007", " x", "", "true", false, "\"q\""] and b = "5" and b != 5 and version > 2.1 and targetingKey in [7] and c contains "a, b""#;
+        let text = r#"a in ["1", 2, "007", " x", "", "true", false, "\"q\""] and b = "5" and b != 5 and version > 2.1 and targetingKey in [7] and targetingKey in ["user", "12.0", "a;b"] and targetingKey in ["a", "a"] and d in ["a\nb", 1] and c contains "a, b""#;
         for condition in parse_clause(text).unwrap() {
             assert_eq!(ConditionForm::of(&condition).parse(), Ok(condition));
         }
@@ -533,7 +465,13 @@ mod tests {
                 Operator::In, Operator::NotIn, Operator::Equals, Operator::NotEquals, Operator::StartsWith, Operator::EndsWith, Operator::Contains,
             ]),
         ) {
-            let form = form(attribute, operator, &typed.iter().map(|value| item_text(value)).collect::<Vec<_>>().join(separator));
+            let is_about_users = names_users(attribute, operator);
+            let write: fn(&str) -> String = if is_about_users { pasted::id_text } else { pasted::item_text };
+            let form = form(attribute, operator, &typed.iter().map(|value| write(value)).collect::<Vec<_>>().join(separator));
+            if is_about_users && form.values.contains('\t') {
+                prop_assert!(form.parse().unwrap_err().contains("several columns"));
+                return Ok(());
+            }
             for sent in typed.iter().chain([&other]) {
                 let expected = match operator {
                     Operator::StartsWith => typed.iter().any(|part| sent.starts_with(part)),

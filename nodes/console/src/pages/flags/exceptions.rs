@@ -2,18 +2,20 @@
 
 use std::collections::BTreeMap;
 
+use featureops_values::pasted::{self, id_text, item_text, items};
+
 use super::sentences;
 use super::targeting::editable;
 use crate::form::Form;
-use crate::pages::conditions::values::{item_text, items};
+use crate::pages::conditions::values::left_out;
 use crate::pages::prelude::*;
 
 /// Users whom the sentence about overrides names.
 const NAMED_MAX: usize = 5;
 
-fn texts(field: &str, text: &str) -> Result<Vec<String>> {
+fn variants_of(text: &str) -> Result<Vec<String>> {
     Ok(items(text)
-        .map_err(|problem| invalid(field, problem))?
+        .map_err(|problem| invalid("prerequisites", problem))?
         .into_iter()
         .map(|item| item.text)
         .collect())
@@ -33,7 +35,8 @@ fn pairs<'a>(
 pub fn overrides(form: &Form) -> Result<BTreeMap<String, String>> {
     let mut forced = BTreeMap::new();
     for (variant, users) in pairs(form, "forced_variant", "forced") {
-        for user in texts("forced", &users)? {
+        let users = pasted::ids(&users, "").map_err(|problem| invalid("forced", problem))?;
+        for user in users.ids {
             if let Some(other) = forced
                 .insert(user.clone(), variant.clone())
                 .filter(|other| *other != variant)
@@ -54,7 +57,7 @@ pub fn prerequisites(form: &Form) -> Result<Vec<v1::Prerequisite>> {
     rows.map(|(flag, variants)| {
         Ok(v1::Prerequisite {
             flag: flag.trim().to_owned(),
-            variants: texts("prerequisites", &variants)?,
+            variants: variants_of(&variants)?,
         })
     })
     .collect()
@@ -72,7 +75,7 @@ pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Html> {
             flag.forced
                 .iter()
                 .filter(|(_, forced_variant)| *forced_variant == variant)
-                .map(|(user, _)| item_text(user))
+                .map(|(user, _)| id_text(user))
                 .collect::<Vec<_>>()
                 .join(", ")
         };
@@ -137,6 +140,9 @@ pub async fn fields(cx: &Context, flag: &v1::Flag) -> Result<Html> {
                     label.field {
                         span { "Always " (variant) " for" }
                         textarea name="forced" rows="1" { (ui::area_text(users)) }
+                        @if let Some(heading) = pasted::ids(users, "").ok().as_ref().and_then(left_out) {
+                            small { (heading) }
+                        }
                     }
                 }
                 (ui::field_error(cx.error_of("forced")))

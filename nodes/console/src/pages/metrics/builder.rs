@@ -1,10 +1,13 @@
 //! The form that defines or edits a metric.
 
 use featureops_proto::internal::units::DAY_SECONDS;
+use featureops_values::pasted;
 use v1::metric::{Aggregation, Direction, Kind};
 
 use crate::pages::conditions::{self, ConditionForm, Known};
 use crate::pages::prelude::*;
+
+const CREATED: &str = "Metric created";
 
 pub struct Type {
     id: &'static str,
@@ -338,10 +341,8 @@ fn submitted(cx: &Context, stored: v1::Metric) -> Result<v1::Metric> {
         },
         quantile: number(is(&["quantile"]), "quantile")?
             .map_or(0.0, |percentile| fraction(percentile, stored.quantile)),
-        steps: text(is(&["funnel"]), "steps", "")
-            .lines()
-            .map(str::trim)
-            .filter(|step| !step.is_empty())
+        steps: pasted::lines(&text(is(&["funnel"]), "steps", ""))
+            .into_iter()
             .map(str::to_owned)
             .collect(),
         window_start_seconds: number(is(&["retention"]), "window_start_seconds")?
@@ -360,13 +361,12 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     let is_new = metric.name.is_empty();
     if is_new {
         metric.name = cx.name("metrics", &cx.form.key("key")?);
-        if cx
-            .optional(v1::GetMetricRequest {
-                name: metric.name.clone(),
-            })
-            .await?
-            .is_some()
-        {
+        let name = metric.name.clone();
+        if let Some(existing) = cx.optional(v1::GetMetricRequest { name }).await? {
+            // After a double click, the key is taken by this very form.
+            if submitted(cx, existing.clone())? == existing {
+                return cx.done_at("metrics", CREATED);
+            }
             return Err(invalid("key", "A metric with this key already exists."));
         }
     }
@@ -378,12 +378,5 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
     })
     .await?;
 
-    cx.done_at(
-        "metrics",
-        if is_new {
-            "Metric created"
-        } else {
-            "Metric saved"
-        },
-    )
+    cx.done_at("metrics", if is_new { CREATED } else { "Metric saved" })
 }

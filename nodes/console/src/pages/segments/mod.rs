@@ -255,16 +255,16 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
         .map(clause)
         .collect::<Result<_>>()?;
 
-    let read = |field: &'static str| {
-        upload::read(cx.form.raw(field), &cx.form.text("column"))
-            .map_err(|problem| invalid(field, problem))
-    };
-
-    let lists = [("add", read("add")?), ("remove", read("remove")?)];
+    let lists = [
+        ("add", upload::read(cx, "add")?),
+        ("remove", upload::read(cx, "remove")?),
+    ];
     let [_, (_, removed)] = &lists;
     let base: v1::Segment = cx.form.message("base")?;
     let opened: v1::Segment = cx.form.message(amend::opened_field(cx))?;
-    named::insert(cx, &opened, &mut clauses, &removed.keys)?;
+    let named_users = named::read(cx)?;
+    let mut notes = Vec::from_iter(conditions::values::left_out(&named_users));
+    named::insert(&named_users.ids, &opened, &mut clauses, &removed.ids)?;
     let edited = v1::Segment {
         name: name.clone(),
         clauses,
@@ -273,7 +273,6 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
     };
 
     let mut operations = Vec::new();
-    let mut notes = Vec::new();
     let is_new = stored.name.is_empty();
     if is_new || !is_same(&edited, &base) && !is_same(&edited, stored) {
         // The node merges it with other people's edits. With the present etag, it replaces those that conflict with it.
@@ -290,8 +289,8 @@ fn edit(cx: &Context, stored: &v1::Segment) -> Result<Edit> {
     }
 
     for (field, list) in lists {
-        notes.extend(list.describe(field));
-        operations.extend(list.keys.chunks(CHUNK).map(|keys| {
+        notes.extend(upload::describe(&list, field));
+        operations.extend(list.ids.chunks(CHUNK).map(|keys| {
             let (add, remove) = if field == "add" {
                 (keys.to_vec(), Vec::new())
             } else {

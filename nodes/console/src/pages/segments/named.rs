@@ -1,6 +1,7 @@
 //! A segment's short list of users. It is an ordinary condition on the targeting key, so people can read it and providers need no node.
 
 use featureops_proto::internal::value::string_of;
+use featureops_values::pasted::{self, Pasted};
 
 use crate::pages::prelude::*;
 
@@ -22,37 +23,29 @@ fn clause(keys: &[&str]) -> v1::SegmentClause {
     }
 }
 
-fn lines(text: &str) -> Vec<&str> {
-    let mut seen = std::collections::BTreeSet::new();
-    text.split(['\n', ','])
-        .map(str::trim)
-        .filter(|key| !key.is_empty() && seen.insert(*key))
-        .collect()
+/// Writes keys one on each line.
+fn shown(keys: &[&str]) -> String {
+    let lines: Vec<String> = keys.iter().map(|key| pasted::id_text(key)).collect();
+    lines.join("\n")
 }
 
-/// The place of the clause that is the short list, and its keys as lines. Saving those lines gives the same clause.
-pub fn find(segment: &v1::Segment) -> Option<(usize, String)> {
-    segment
-        .clauses
-        .iter()
-        .enumerate()
-        .find_map(|(at, stored_clause)| {
-            let texts = stored_clause
-                .conditions
-                .first()?
-                .values
-                .iter()
-                .filter_map(string_of);
-            let text = texts.collect::<Vec<_>>().join("\n");
-            let keys = lines(&text);
-            (keys.len() <= KEYS_MAX && clause(&keys) == *stored_clause).then(|| (at, text.clone()))
-        })
+/// The place of the clause that is the short list, and its keys. Saving them as they are shown gives the same clause.
+pub fn find(segment: &v1::Segment) -> Option<(usize, Vec<&str>)> {
+    let mut clauses = segment.clauses.iter().enumerate();
+    clauses.find_map(|(at, stored_clause)| {
+        let values = &stored_clause.conditions.first()?.values;
+        let keys: Vec<&str> = values.iter().filter_map(string_of).collect();
+        let is_short_list = keys.len() <= KEYS_MAX
+            && clause(&keys) == *stored_clause
+            && pasted::ids(&shown(&keys), "").is_ok_and(|read| read.ids == keys);
+        is_short_list.then_some((at, keys))
+    })
 }
 
 /// The listed users: those that can be read, and those that are hashed. A user may be both, so they are not added up.
 pub fn count(segment: &v1::Segment) -> String {
     match (
-        find(segment).map_or(0, |(_, text)| text.lines().count() as u64),
+        find(segment).map_or(0, |(_, keys)| keys.len() as u64),
         segment.unit_count,
     ) {
         (0, count) | (count, 0) => text::count(count),
@@ -61,7 +54,9 @@ pub fn count(segment: &v1::Segment) -> String {
 }
 
 pub fn fields(cx: &Context, segment: &v1::Segment) -> Html {
-    let keys = find(segment).map(|(_, text)| text).unwrap_or_default();
+    let keys = find(segment)
+        .map(|(_, keys)| shown(&keys))
+        .unwrap_or_default();
     card(
         "Named users",
         html! {
@@ -74,14 +69,18 @@ pub fn fields(cx: &Context, segment: &v1::Segment) -> Html {
     )
 }
 
+pub fn read(cx: &Context) -> Result<Pasted> {
+    pasted::ids(cx.form.raw(FIELD), "").map_err(|problem| invalid(FIELD, problem))
+}
+
 /// Puts the submitted list among the other clauses, where it was before. "Users to remove" leave it too.
 pub fn insert(
-    cx: &Context,
+    submitted: &[String],
     stored: &v1::Segment,
     clauses: &mut Vec<v1::SegmentClause>,
     removed: &[String],
 ) -> Result<()> {
-    let mut keys = lines(cx.form.raw(FIELD));
+    let mut keys = Vec::from_iter(submitted.iter().map(String::as_str));
     keys.retain(|key| removed.iter().all(|removed_key| removed_key != key));
     if keys.len() > KEYS_MAX {
         return Err(invalid(
