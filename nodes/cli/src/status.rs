@@ -290,7 +290,7 @@ pub async fn run(session: &Session) -> Result<(), Failure> {
                 ("STATUS", line.status),
             ]
         });
-        if let Some(more) = more_text(left_out) {
+        if let Some(more) = more_text(left_out as usize) {
             page.line(Tone::Plain, more);
         }
 

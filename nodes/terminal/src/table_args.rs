@@ -112,7 +112,7 @@ impl RowReport {
         ));
         failure.notes.clone_from(&self.errors);
         let left_out = self.malformed.saturating_sub(LISTED);
-        failure.notes.extend(more_text(left_out as usize));
+        failure.notes.extend(more_text(left_out));
         if !skip {
             return Err(failure.note("nothing was sent; correct the file, or add --skip-malformed"));
         }

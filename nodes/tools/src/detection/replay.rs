@@ -491,7 +491,7 @@ fn decision_json(recording: &Recording, decision: &Step) -> Value {
 
 fn decision_row(recording: &Recording, decision: &Step) -> Vec<Cell> {
     let findings = &decision.findings;
-    let shown = findings.iter().take(SHOWN_METRICS).map(|finding| {
+    let shown = Cut::new(findings.iter(), SHOWN_METRICS).map(|finding| {
         format!(
             "{} {} vs {}",
             metric(finding),

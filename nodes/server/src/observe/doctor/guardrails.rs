@@ -1,7 +1,7 @@
 //! Checks that guardrails have data, that telemetry is kept, and that the stores have room.
 
 use featureops_automation::guard::health;
-use featureops_proto::internal::cut::{Cut, more_text};
+use featureops_proto::internal::cut::Cut;
 use featureops_serving::host::Host;
 use featureops_state::State;
 use featureops_state::telemetry::DROPS;
@@ -29,7 +29,7 @@ fn guardrails(state: &State, host: &Host) -> Option<Finding> {
     });
 
     let mut faults: Vec<String> = named.collect();
-    faults.extend(more_text(left_out).map(|more| format!("{more} flags")));
+    faults.extend((left_out > 0).then(|| format!("{left_out} more flags")));
     let is_recent = lost.outcomes > 0 && state.log_time_ms() - lost.last_ms < RECENT_MS;
     faults.extend(
         is_recent.then(|| format!("this node was too busy to sum {} events", lost.outcomes)),

@@ -54,7 +54,7 @@ fn failure(task: &TaskHealth) -> Option<String> {
 
 fn check(kind: &str, tasks: &[&TaskHealth]) -> Check {
     let name = format!("task: {kind}");
-    let mut failures: Vec<String> = tasks.iter().filter_map(|task| failure(task)).collect();
+    let failures: Vec<String> = tasks.iter().filter_map(|task| failure(task)).collect();
     if failures.is_empty() {
         let mut detail = format!("{} running", tasks.len());
         if let Some(worst) = tasks
