@@ -341,8 +341,8 @@ fn unknown_enums_and_numbers_that_are_none() {
             .collect();
 
         let expected = [
-            Verdict::NonFinite,
-            Verdict::NonFinite,
+            Verdict::MissingValue,
+            Verdict::MissingValue,
             Verdict::OutOfScale,
             Verdict::OutOfScale,
             Verdict::OutOfScale,

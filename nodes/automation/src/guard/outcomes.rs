@@ -13,6 +13,7 @@ use featureops_actors::supervisor;
 use featureops_cluster::environment::BoxFuture;
 use featureops_core::Core;
 use featureops_core::access::grant::Grant;
+use featureops_core::ingest::validation::value_of;
 use featureops_core::publish::intake::MetricReader;
 use featureops_core::publish::publisher::Published;
 use featureops_core::store::LossWriter;
@@ -149,9 +150,9 @@ fn watched_value(routes: &Routes, metric: &MetricReader, event: &Outcome) -> Opt
     // A guardrail can have another direction than its metric.
     let properties = |name: &str| nested(&event.attributes, name);
     let reading = if routes.watches.counts_failures(&metric.key) {
-        metric.reader.read_by_value(event.value, &properties)
+        metric.reader.read_by_value(value_of(event), &properties)
     } else {
-        metric.reader.read(event.value, &properties)
+        metric.reader.read(value_of(event), &properties)
     };
 
     match reading {
@@ -227,8 +228,7 @@ impl GuardQueue {
         let definitions = intake.definitions(environment)?;
         let mut indices = Vec::new();
         let mut selected = Vec::new();
-        let is_valid =
-            |event: &Outcome| !event.unit.is_empty() && event.value.is_none_or(f64::is_finite);
+        let is_valid = |event: &Outcome| !event.unit.is_empty() && event.unreadable.is_empty();
         for (index, event) in (exposures.len() as u32..)
             .zip(outcomes)
             .filter(|(_, event)| is_valid(event))

@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::ids::{content, keyed_content, keyed_id, named_id, replacing_load};
 use super::properties::{ALL_DROPPED, Object};
-use super::validation::{Door, check_outcome, fixed_point};
+use super::validation::{Door, check_outcome, fixed_point, value_of};
 use crate::access::grant::Grant;
 use crate::publish::intake::Definitions;
 
@@ -250,16 +250,6 @@ impl<'a> Builder<'a> {
             .and_then(|()| validator.unmeasured(self.environment, index, event));
         let mut record = match checked {
             Err(verdict) => return self.reject(index, verdict),
-            Ok(_) if event.value.is_some_and(|value| !value.is_finite()) => {
-                return self.reject(
-                    index,
-                    if readers.is_empty() {
-                        Verdict::UnknownMetric
-                    } else {
-                        Verdict::NonFinite
-                    },
-                );
-            }
             Ok(record) => record,
         };
 
@@ -299,7 +289,7 @@ impl<'a> Builder<'a> {
         for metric in readers {
             let value = match metric
                 .reader
-                .read(event.value, &|name| nested(properties, name))
+                .read(value_of(event), &|name| nested(properties, name))
             {
                 Reading::Value(value) => fixed_point(&metric.entry, value),
                 Reading::MissingValue => Err(Verdict::MissingValue),
@@ -436,7 +426,7 @@ impl<'a> Builder<'a> {
             0,
         );
 
-        set(&mut log.values, at, event.value, f64::NAN);
+        set(&mut log.values, at, value_of(event), f64::NAN);
         set(
             &mut log.receipts,
             at,

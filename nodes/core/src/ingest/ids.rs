@@ -7,6 +7,8 @@ use prost::Message as _;
 use prost_types::value::Kind;
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
+use super::validation::value_of;
+
 /// Order 7 and refund 7 are different events.
 pub(super) fn named_id(name: &str, id_hash: u64) -> u64 {
     id_hash ^ xxh3_64(name.as_bytes())
@@ -52,7 +54,7 @@ pub fn content(event: &Outcome) -> u32 {
         .fold(0, u64::wrapping_add);
 
     let time = event.event_time.as_ref().map_or(0, unix_ms).cast_unsigned();
-    let seed = number(event.value.unwrap_or(f64::INFINITY), properties ^ time);
+    let seed = number(value_of(event).unwrap_or(f64::INFINITY), properties ^ time);
     (xxh3_64_with_seed(event.unit.as_bytes(), seed) as u32).max(1)
 }
 

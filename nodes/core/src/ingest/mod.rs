@@ -9,6 +9,7 @@ pub mod exposures;
 pub mod fixed_point;
 pub mod ids;
 pub mod properties;
+pub mod unreadable;
 pub mod validation;
 
 pub use context::context_exposure;

@@ -33,7 +33,7 @@ use tonic::Status;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::ingest::fixed_point::Unscalable;
-use crate::ingest::{covariates, dimensions};
+use crate::ingest::{covariates, dimensions, unreadable};
 use crate::limits::{ATTRIBUTE_BYTES_MAX, ATTRIBUTES_MAX, EVENTS_MAX, PRODUCER_BYTES_MAX};
 use crate::publish::publisher::Published;
 use crate::publish::registry::MetricEntry;
@@ -103,6 +103,7 @@ impl Door<'_> {
         index: u32,
         event: &Exposure,
     ) -> Result<ExposureFact, Verdict> {
+        unreadable::check(&event.unreadable)?;
         let user = check_unit(&event.unit)?;
         check_key(&event.experiment)?;
         check_key(&event.variant)?;
@@ -334,16 +335,14 @@ pub fn remove_invalid(outcomes: &mut Vec<Outcome>) -> Vec<EventVerdict> {
     let mut verdicts = Vec::new();
     let mut index = 0;
     outcomes.retain(|outcome| {
-        let non_finite = outcome
-            .value
-            .filter(|value| !value.is_finite())
-            .map(|_| Verdict::NonFinite);
-        let verdict = check_outcome(outcome).err().or(non_finite).map(i32::from);
-        verdicts.extend(verdict.map(|verdict| EventVerdict {
-            index,
-            verdict,
-            detail: detail(verdict).to_owned(),
-            stored: false,
+        let verdict = check_outcome(outcome).err().map(i32::from);
+        verdicts.extend(verdict.map(|verdict| {
+            unreadable::verdict(index, &outcome.unreadable).unwrap_or_else(|| EventVerdict {
+                index,
+                verdict,
+                detail: detail(verdict).to_owned(),
+                stored: false,
+            })
         }));
         index += 1;
         verdict.is_none()
@@ -351,7 +350,14 @@ pub fn remove_invalid(outcomes: &mut Vec<Outcome>) -> Vec<EventVerdict> {
     verdicts
 }
 
+/// An event's value. One that is not finite is missing, as it is in an attribute.
+#[must_use]
+pub fn value_of(event: &Outcome) -> Option<f64> {
+    event.value.filter(|value| value.is_finite())
+}
+
 pub(super) fn check_outcome(event: &Outcome) -> Result<(), Verdict> {
+    unreadable::check(&event.unreadable)?;
     check_unit(&event.unit)?;
     check_key(&event.metric)?;
     check_key(&event.id)?;
@@ -578,10 +584,27 @@ mod tests {
                 (1, Verdict::MissingUnit),
                 (2, Verdict::Oversized),
                 (3, Verdict::UnknownMetric),
-                (4, Verdict::NonFinite),
+                (4, Verdict::MissingValue),
                 (5, Verdict::OutOfScale),
             ]
         );
+    }
+
+    #[test]
+    fn a_relay_answers_for_an_unreadable_event_and_keeps_one_without_a_finite_value() {
+        let flawed = Outcome {
+            unreadable: "unit must be text".into(),
+            ..Outcome::default()
+        };
+        let mut outcomes = vec![outcome("revenue", "ada", f64::NAN), flawed];
+
+        let verdicts = remove_invalid(&mut outcomes);
+        let told: Vec<_> = verdicts
+            .iter()
+            .map(|event| (event.index, event.verdict(), event.detail.as_str()))
+            .collect();
+        assert_eq!(told, [(1, Verdict::MissingValue, "unit must be text")]);
+        assert_eq!(outcomes.len(), 1);
     }
 
     #[test]

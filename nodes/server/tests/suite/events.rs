@@ -93,7 +93,7 @@ async fn an_evaluation_implies_one_exposure_and_its_outcomes_count_once() {
         .collect();
 
     for expected in [
-        (1, Verdict::NonFinite),
+        (1, Verdict::MissingValue),
         (2, Verdict::OutOfScale),
         (3, Verdict::Oversized),
         (4, Verdict::MissingUnit),
@@ -341,7 +341,7 @@ async fn exposures_are_reported_by_hand_and_batches_by_stream() {
         (4, 2, 1)
     );
 
-    assert_eq!(answer.verdicts.get("NON_FINITE"), Some(&2));
+    assert_eq!(answer.verdicts.get("MISSING_VALUE"), Some(&2));
     assert_eq!(
         (answer.refused[0].sequence, answer.refused[0].code.as_str()),
         (3, "INVALID_ARGUMENT")

@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use featureops_api::rpc::fact_service_server::FactService;
 use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::ingest::events::{Envelope, note_sender};
+use featureops_core::ingest::unreadable;
 use featureops_core::ingest::validation::{Door, answer};
 use featureops_core::limits::STREAM_IN_FLIGHT_MAX;
 use featureops_core::refusal::{self, clip};
@@ -94,6 +95,7 @@ impl Facts {
             .covariates_unusable
             .fetch_add(unusable, Ordering::Relaxed);
         let events = batch.exposures.len() + batch.outcomes.len();
+        let unreadable_events = unreadable::verdicts(&batch);
         let is_replacing = admitted
             .events
             .as_ref()
@@ -134,6 +136,7 @@ impl Facts {
             return Err(refusal::refused(refusal));
         }
         let mut answered = answer(events, reply);
+        unreadable::add_causes(&mut answered.verdicts, &unreadable_events);
         for event in answered
             .verdicts
             .iter_mut()

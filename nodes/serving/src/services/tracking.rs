@@ -8,6 +8,7 @@ use featureops_api::rpc::tracking_service_server::TrackingService;
 use featureops_core::access::grant::{Grant, check, granted};
 use featureops_core::ingest::events::Envelope;
 use featureops_core::ingest::properties::fit;
+use featureops_core::ingest::unreadable;
 use featureops_core::limits::{ATTRIBUTES_MAX, EVENTS_MAX};
 use featureops_core::publish::publisher::Published;
 use featureops_core::publish::view::View;
@@ -247,7 +248,7 @@ async fn exposure(
         receipt,
         attributes,
         event_time,
-        forced: false,
+        ..Exposure::default()
     })
 }
 
@@ -516,11 +517,13 @@ impl TrackingService for Tracking {
         let (headers, extensions, mut request) = request.into_parts();
         applications::note(&self.0, headers.as_ref(), &extensions, &request.environment);
         let grant = granted(&extensions);
+        let evaluation_verdicts = unreadable::remove_evaluations(&mut request.evaluations);
         let Some(relay) = self.0.connectors.relay() else {
-            return self
-                .record(request, headers.as_ref(), grant, false)
-                .await
-                .map(Response::new);
+            let recorded = self.record(request, headers.as_ref(), grant, false).await?;
+            return Ok(Response::new(ReportActivityResponse {
+                evaluation_verdicts,
+                ..recorded
+            }));
         };
 
         self.validate(&mut request, grant)?;
@@ -530,7 +533,8 @@ impl TrackingService for Tracking {
             .await?;
         Ok(Response::new(ReportActivityResponse {
             verdicts,
-            ..Default::default()
+            duplicate: false,
+            evaluation_verdicts,
         }))
     }
 }

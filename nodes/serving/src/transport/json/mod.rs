@@ -3,6 +3,7 @@
 //! A JSON request is rewritten as gRPC before admission and its response is rewritten last, so authorization, limits and
 //! handlers see only gRPC. The protobuf descriptors drive both directions; a new RPC needs no code here.
 
+mod batch;
 mod error;
 pub mod openapi;
 pub use openapi::schemas;

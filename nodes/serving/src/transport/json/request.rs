@@ -2,16 +2,18 @@
 
 use axum::body::Body;
 use axum::http::{Request, header};
+use featureops_api::wire;
 use featureops_core::limits::{CONTEXT_OBJECTS_MAX, EVALUATION_BYTES_MAX, SYNC_BYTES_MAX};
 use featureops_core::paths::evaluates;
 use featureops_core::refusal;
 use featureops_proto::internal::byte_order_mark;
+use featureops_values::json::{has_more_objects_than, quote_long_ids, repaired};
 use prost::Message as _;
-use prost_reflect::{DeserializeOptions, DynamicMessage};
+use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
 use tokio_stream::StreamExt as _;
 use tonic::Status;
 
-use super::{Call, Framing, envelope};
+use super::{Call, Framing, batch, envelope};
 use crate::host::Host;
 
 /// Larger bodies are parsed off the event loop, one at a time.
@@ -79,48 +81,63 @@ impl Call {
         }
 
         // The codec checks the decoded size only after this parse, in which one object takes kilobytes.
-        if featureops_values::json::has_more_objects_than(json, CONTEXT_OBJECTS_MAX) {
+        if has_more_objects_than(json, CONTEXT_OBJECTS_MAX) {
             return Err(too_large(CONTEXT_OBJECTS_MAX, "JSON objects"));
         }
 
-        // Ignoring a misspelled `validateOnly` or `etag` would be dangerous. flagd's clients may be newer than this server.
-        let options = DeserializeOptions::new().deny_unknown_fields(self.is_native());
-        let json = match self.method.parent_service().name() {
-            "EvaluationService" | "TrackingService" | "FactService" => {
-                featureops_values::json::quote_long_ids(json)
+        let input = self.method.input();
+        let encoded = match self.encode_whole(json, value_count) {
+            Err(_) if wire::is_from_application(input.full_name()) && batch::is_batch(&input) => {
+                batch::encode(&input, &quote_long_ids(&repaired(json)))
+                    .map_err(|error| self.not_valid(&error))?
             }
-            _ => json.into(),
+            whole => whole?,
         };
 
-        let mut parser = serde_json::Deserializer::from_slice(&json);
-        let parsed =
-            DynamicMessage::deserialize_with_options(self.method.input(), &mut parser, &options);
-        let message = parsed
-            .and_then(|message| parser.end().map(|()| message))
-            .map_err(|error| {
-                let cause: String = error.to_string().chars().take(300).collect();
-                refusal::invalid(
-                    "body",
-                    "",
-                    format!("is not a valid {}: {cause}", self.method.input().name()),
-                )
-            })?;
+        Ok(envelope(0, &encoded))
+    }
 
-        // What was just encoded is malformed only if it is too deep, which the codec would report as the node's own fault.
-        let encoded = message.encode_to_vec();
-        let is_too_deep = value_count > SURELY_SHALLOW_VALUES
-            && featureops_api::wire::check_size(self.method.input().full_name(), &encoded)
-                .is_err_and(|status| status.code() == tonic::Code::Internal);
-        if is_too_deep {
+    fn encode_whole(&self, json: &[u8], value_count: usize) -> Result<Vec<u8>, Status> {
+        // Ignoring a misspelled `validateOnly` or `etag` would be dangerous. flagd's clients may be newer than this server.
+        let options = DeserializeOptions::new().deny_unknown_fields(self.is_native());
+        let input = self.method.input();
+        let parse = |text: &[u8]| -> serde_json::Result<DynamicMessage> {
+            let mut parser = serde_json::Deserializer::from_slice(text);
+            let message =
+                DynamicMessage::deserialize_with_options(input.clone(), &mut parser, &options)?;
+            parser.end().map(|()| message)
+        };
+
+        let parsed = if wire::is_from_application(input.full_name()) {
+            featureops_values::json::read(json, parse)
+        } else {
+            parse(json)
+        };
+
+        let encoded = parsed
+            .map_err(|error| self.not_valid(&error))?
+            .encode_to_vec();
+        if value_count > SURELY_SHALLOW_VALUES && is_too_deep(&input, &encoded) {
             return Err(refusal::invalid(
                 "body",
                 "",
                 "is nested too deeply; flatten its values",
             ));
         }
-
-        Ok(envelope(0, &encoded))
+        Ok(encoded)
     }
+
+    fn not_valid(&self, error: &serde_json::Error) -> Status {
+        let cause: String = error.to_string().chars().take(300).collect();
+        let problem = format!("is not a valid {}: {cause}", self.method.input().name());
+        refusal::invalid("body", "", problem)
+    }
+}
+
+/// What was just encoded is malformed only if it is too deep, which the codec would report as the node's own fault.
+pub(super) fn is_too_deep(request: &MessageDescriptor, encoded: &[u8]) -> bool {
+    wire::check_size(request.full_name(), encoded)
+        .is_err_and(|status| status.code() == tonic::Code::Internal)
 }
 
 async fn read(body: Body, limit: usize) -> Result<Vec<u8>, Status> {
