@@ -13,6 +13,5 @@ mod table;
 mod tests;
 pub mod values;
 
-pub use formats::guess_delimiter;
 pub use options::{Format, Header, Options, same_name};
 pub use table::{Row, Table};

@@ -73,13 +73,6 @@ fn detect(sample: &str, candidates: &[u8], expected: &[String]) -> (u8, usize) {
         .map_or((b',', 0), |(_, layout)| layout)
 }
 
-/// The candidate that splits the first rows most evenly. On a tie the last one wins, and without candidates the comma.
-#[must_use]
-pub fn guess_delimiter(text: &str, candidates: &[u8]) -> u8 {
-    let (delimiter, _) = detect(text, candidates, &[]);
-    delimiter
-}
-
 fn looks_like_table(sample: &str) -> bool {
     DELIMITERS.into_iter().any(|delimiter| {
         let rows = sample_rows(sample, delimiter);

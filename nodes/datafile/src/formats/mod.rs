@@ -15,7 +15,6 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::path::Path;
 
-pub use delimited::guess_delimiter;
 use encoding::Decoded;
 pub use sink::Sink;
 use xxhash_rust::xxh3::Xxh3Default;
