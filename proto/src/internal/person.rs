@@ -1,4 +1,4 @@
-//! How a person's name or address becomes the id of their token, and which ids are one person's.
+//! How a person's name or address becomes the id of their token, which ids are one person's, and how long a password may be.
 //!
 //! An id needs no quotes in a shell, a URL or a page. So `o'brien@example.com` is `o:apos:brien:example.com`.
 
@@ -8,6 +8,14 @@ const SPELLED: [(char, &str); 2] = [('\'', "apos"), ('+', "plus")];
 const PROVIDER_KINDS: [&str; 2] = ["sso", "sso-id"];
 /// Leaves room for the kind and a fingerprint in an id's 128 bytes.
 const READABLE_BYTES_MAX: usize = 80;
+const PASSWORD_CHARACTERS_MAX: usize = 256;
+
+/// The advice for a password that is longer than any account's.
+#[must_use]
+pub fn password_too_long(password: &str) -> Option<String> {
+    (password.chars().count() > PASSWORD_CHARACTERS_MAX)
+        .then(|| format!("Use at most {PASSWORD_CHARACTERS_MAX} characters."))
+}
 
 /// The stored id for a name as someone gave it: an address in any case, or an id. Every entry point asks this.
 #[must_use]

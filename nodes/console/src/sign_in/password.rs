@@ -2,13 +2,14 @@
 
 use axum::http::{HeaderValue, header};
 use axum::response::Response;
+use featureops_proto::internal::person::password_too_long;
 use featureops_proto::v1;
 use featureops_proto::v1::sign_in_options::Passwords;
 use maud::{Html, html};
 use tonic::{Code, Status};
 
 use super::{new_token_id, token_id};
-use crate::context::Context;
+use crate::context::{Context, invalid};
 use crate::session::{Jar, Notice, Session};
 use crate::ui::{self, hidden, layout, text};
 use crate::{Result, response};
@@ -43,6 +44,12 @@ async fn start_session(
     jar: &mut Jar<'_>,
     request: v1::SignInRequest,
 ) -> Result<String> {
+    // The node refuses a very long request before it reads the password in it.
+    let mut passwords = request.new_password.iter().chain([&request.password]);
+    if let Some(advice) = passwords.find_map(|password| password_too_long(password)) {
+        return Err(invalid("password", advice));
+    }
+
     let response = cx.api.call(request).await?;
     jar.set(&Session {
         by_password: true,

@@ -8,11 +8,11 @@ use argon2::{Algorithm, Argon2, Params, Version};
 use argon2::{PasswordHash, PasswordHasher as _, PasswordVerifier as _};
 use featureops_cluster::environment::Compute;
 use featureops_core::refusal;
+use featureops_proto::internal::person::{id_of, password_too_long};
 use tokio::sync::{Semaphore, oneshot};
 use tonic::Status;
 
 pub(super) const MIN_CHARACTERS: usize = 15;
-const MAX_CHARACTERS: usize = 256;
 const MIN_DISTINCT_CHARACTERS: usize = 5;
 pub(super) const SALT_BYTES: usize = 16;
 
@@ -86,14 +86,13 @@ fn is_common(password: &str, person: &str) -> bool {
 
 /// Why a person cannot choose this password. A password that is already set is never checked again.
 pub(super) fn weakness(password: &str, person: &str) -> Option<String> {
-    let characters = password.chars().count();
-    if characters < MIN_CHARACTERS {
+    if password.chars().count() < MIN_CHARACTERS {
         return Some(format!("Use at least {MIN_CHARACTERS} characters."));
     }
-    if characters > MAX_CHARACTERS {
-        return Some(format!("Use at most {MAX_CHARACTERS} characters."));
+    if let Some(advice) = password_too_long(password) {
+        return Some(advice);
     }
-    if featureops_proto::internal::person::id_of(password).eq_ignore_ascii_case(person) {
+    if id_of(password).eq_ignore_ascii_case(person) {
         return Some("Use something other than your name or email address.".to_owned());
     }
     if BTreeSet::from_iter(password.chars()).len() < MIN_DISTINCT_CHARACTERS {
