@@ -61,6 +61,15 @@ impl Form {
         self.raw(name).trim().to_owned()
     }
 
+    /// The trimmed field `reason`, of a form that requires one. A browser lets a required field through with only spaces in it.
+    pub fn required_reason(&self) -> Result<String> {
+        let reason = self.text("reason");
+        if reason.is_empty() {
+            return Err(invalid("reason", "Enter a reason."));
+        }
+        Ok(reason)
+    }
+
     /// Like [`Self::text`], but `stored` itself if the field still shows it. A browser changes line breaks, and drops them from a
     /// field of one line.
     pub fn text_or_kept(&self, name: &str, stored: &str) -> String {

@@ -190,6 +190,8 @@ impl Core {
         let validate_only = write.validate_only;
         let grant = write.from.grant.as_ref();
         let confirmation = Confirmation::for_command(&write.from.metadata, &write.command)?;
+        self.replica
+            .read(|state| crate::letter_case::check(state, &write.command))?;
         let entry = self.entry_for(write, compiled_against)?;
         let foreseen = consequences::take_foreseen();
         if entry.command.iter().any(may_archive) {

@@ -13,6 +13,7 @@ pub mod files;
 pub mod gather;
 mod handle;
 pub mod ingest;
+mod letter_case;
 pub mod limits;
 pub mod mirror;
 pub mod names;

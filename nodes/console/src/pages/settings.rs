@@ -147,7 +147,7 @@ pub async fn act(cx: &Context) -> Result<Outcome> {
             oversight.freezes.push(v1::FreezeWindow {
                 start: Some(time("start")?),
                 end: Some(time("end")?),
-                reason: cx.form.text("reason"),
+                reason: cx.form.required_reason()?,
             });
         }
         "unfreeze" => {

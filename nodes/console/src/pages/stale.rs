@@ -253,7 +253,7 @@ pub async fn show(cx: &Context) -> Result<Page> {
 pub async fn keep(cx: &Context) -> Result<Outcome> {
     let request = v1::KeepFlagRequest {
         name: cx.name("flags", cx.key()),
-        reason: cx.form.text("reason"),
+        reason: cx.form.required_reason()?,
         ..Default::default()
     };
     cx.save(request, "Marked healthy for 90 days").await

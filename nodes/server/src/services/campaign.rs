@@ -120,6 +120,33 @@ fn nothing_to_test(flag: &Flag) -> String {
     )
 }
 
+/// A person's prices must keep the campaign's limits too. The default range binds only generated prices.
+fn check_prices(
+    state: &State,
+    environment: &str,
+    campaign: &Campaign,
+    ideas: &[CampaignVariant],
+) -> Result<(), Status> {
+    let (Some(brief), Some(flag)) = (&campaign.brief, state.flag(environment, &campaign.flag))
+    else {
+        return Ok(());
+    };
+
+    let values = ideas
+        .iter()
+        .filter_map(|idea| idea.value.as_ref().or(flag.variants.get(&idea.variant)));
+    for price in values.filter_map(number_of) {
+        let (side, limit) = match (brief.min_price, brief.max_price) {
+            (Some(lowest), _) if price < lowest => ("below the campaign's lowest", lowest),
+            (_, Some(highest)) if price > highest => ("above the campaign's highest", highest),
+            _ => continue,
+        };
+        let problem = format!("The price {price} is {side} price, {limit}.");
+        return Err(refusal::invalid_fields([("ideas".to_owned(), problem)]));
+    }
+    Ok(())
+}
+
 /// The role `operate` may resume a campaign, but must not put new values before users that way.
 fn check_may_add_ideas(grant: &Grant, environment: &str) -> Result<(), Status> {
     let has =
@@ -141,14 +168,13 @@ impl Campaigns {
         change: Change,
     ) -> Reply<Campaign> {
         let (environment, id) = parse(&request.name)?;
-        if !matches!(change, Change::Create(_)) {
-            check(
-                from.grant.as_ref(),
-                environment,
-                &store::get::<Campaign>(&self.0.replica, &request.name)?
-                    .value
-                    .flag,
-            )?;
+        let replica = &self.0.replica;
+        if let Change::Create(new) = &change {
+            replica.read(|state| check_prices(state, environment, new, &new.ideas))?;
+        } else {
+            let stored = store::get::<Campaign>(replica, &request.name)?.value;
+            check(from.grant.as_ref(), environment, &stored.flag)?;
+            replica.read(|state| check_prices(state, environment, &stored, &request.ideas))?;
         }
 
         if let Some(grant) = from.grant.as_ref().filter(|_| !request.ideas.is_empty()) {

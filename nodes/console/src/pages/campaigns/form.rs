@@ -109,14 +109,15 @@ fn generation_fields(cx: &Context, flag: &v1::Flag) -> Html {
 
     html! {
         (cx.field("only", "Generated variants").select(choices))
+        @if flag.r#type() == ValueType::Number {
+            div.fields {
+                (cx.field("min_price", "Lowest price"))
+                (cx.field("max_price", "Highest price"))
+            }
+        }
         div.stack data-when="only" data-equals="" {
             (cx.field("element", "Element").example("Checkout button").hint("What the flag's value is, so that generated variants fit."))
-            @if flag.r#type() == ValueType::Number {
-                div.fields {
-                    (cx.field("min_price", "Lowest price"))
-                    (cx.field("max_price", "Highest price"))
-                }
-            } @else {
+            @if flag.r#type() != ValueType::Number {
                 (variations::constraint_fields(cx))
             }
         }

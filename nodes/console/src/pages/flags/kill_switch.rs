@@ -41,7 +41,7 @@ pub async fn badge_of(cx: &Context, environment: &str, key: &str) -> Result<Html
 pub async fn turn_on(cx: &Context) -> Result<Outcome> {
     let trip = v1::TripFlagRequest {
         name: cx.resource(),
-        reason: cx.form.text("reason"),
+        reason: cx.form.required_reason()?,
         ..Default::default()
     };
     cx.save(trip, "The kill switch is on").await
@@ -67,7 +67,7 @@ pub async fn undo(cx: &Context) -> Result<Outcome> {
 
     let resume = Operation::ResumeFlag(v1::ResumeFlagRequest {
         name: cx.resource(),
-        reason: cx.form.text("reason"),
+        reason: cx.form.required_reason()?,
         ..Default::default()
     });
 
