@@ -278,7 +278,7 @@ impl<'c> Context<'c> {
         self.attributes?.fields.get(key)
     }
 
-    /// What stands at a path. Null, and a path through anything but an object, is missing.
+    /// What stands at a path. Null, a number that is not finite, and a path through anything but an object are missing.
     pub(crate) fn look_up(&self, path: &Path) -> Seen<'c> {
         if let (Some(key), TARGETING_KEY_ATTRIBUTE) = (self.targeting_key, path.text.as_ref()) {
             return Seen::Text(key);
@@ -338,6 +338,7 @@ impl<'c> Seen<'c> {
         match value.map(|value| &value.kind) {
             None | Some(None | Some(Kind::NullValue(_))) => Seen::Missing,
             Some(Some(Kind::BoolValue(value))) => Seen::Boolean(*value),
+            Some(Some(Kind::NumberValue(value))) if !value.is_finite() => Seen::Missing,
             Some(Some(Kind::NumberValue(value))) => Seen::Number(*value),
             Some(Some(Kind::StringValue(value))) => Seen::Text(value),
             Some(Some(Kind::ListValue(list))) => Seen::List(&list.values),

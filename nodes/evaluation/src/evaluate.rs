@@ -27,13 +27,13 @@
 mod experiment;
 
 use featureops_proto::v1::{self, EvaluationError, Reason, ValueType};
-use featureops_values::UnitId;
+use featureops_values::{IdFlaw, UnitId};
 use prost_types::Value;
 
 use self::experiment::{allocate, allocate_unchecked, counts, find_experiment_bucket, serve_arm};
 use crate::bucket::{spread, target_of};
 use crate::condition::{Condition, Test};
-use crate::context::{Context, Path, Seen};
+use crate::context::{Context, Path, Seen, TARGETING_KEY_ATTRIBUTE};
 use crate::explain::{Trace, Untraced, step};
 use crate::extended::CURRENT_TIME;
 use crate::flag::{Allocation, CompiledFlag, Rule, Serve, State, find};
@@ -731,6 +731,19 @@ pub(crate) fn bucket_step(bucket: Option<u16>) -> featureops_proto::v1::ExplainS
     }
 }
 
+/// The step for the bucket of the targeting key. It names the flaw of a key that was sent, but is no id.
+pub(crate) fn key_bucket_step(
+    bucket: Option<u16>,
+    context: &Context<'_>,
+) -> featureops_proto::v1::ExplainStep {
+    match UnitId::of(context.field(TARGETING_KEY_ATTRIBUTE)) {
+        Err(flaw) if bucket.is_none() && flaw != IdFlaw::Missing => {
+            step("bucket", format!("the targetingKey {flaw}"), false)
+        }
+        _ => bucket_step(bucket),
+    }
+}
+
 /// Hashes the user's targeting key with the flag's key, which decides the user's bucket. The bucket is reported to
 /// `trace`, for `flag explain`.
 pub(crate) fn find_hash(
@@ -741,7 +754,7 @@ pub(crate) fn find_hash(
     let hash = context
         .unit()
         .map(|unit| flag.generation.hash_of_unit(flag.seed, unit));
-    trace.step(|| bucket_step(hash.map(spread)));
+    trace.step(|| key_bucket_step(hash.map(spread), context));
     hash
 }
 

@@ -3,7 +3,7 @@
 use featureops_proto::v1::Reason;
 use featureops_values::{IdFlaw, UnitId};
 
-use super::{Assignment, Evaluation, bucket_step, by_bucket, serve, serve_default};
+use super::{Assignment, Evaluation, by_bucket, key_bucket_step, serve, serve_default};
 use crate::context::Context;
 use crate::explain::{Trace, Untraced, step};
 use crate::flag::{Allocation, CompiledFlag};
@@ -126,7 +126,7 @@ pub(super) fn find_experiment_bucket(
     trace: &mut impl Trace,
 ) -> Option<u16> {
     let bucket = context.unit().map(|unit| flag.experiment_bucket(unit));
-    trace.step(|| bucket_step(bucket));
+    trace.step(|| key_bucket_step(bucket, context));
     bucket
 }
 

@@ -55,6 +55,8 @@ impl<'a> Val<'a> {
         match &value.kind {
             None | Some(Kind::NullValue(_)) => Self::Null,
             Some(Kind::BoolValue(value)) => Self::Bool(*value),
+            // JSON has no such number, and a client that sends JSON gets null for it.
+            Some(Kind::NumberValue(value)) if !value.is_finite() => Self::Null,
             Some(Kind::NumberValue(value)) => Self::Number(*value),
             Some(Kind::StringValue(value)) => Self::Text(value),
             Some(Kind::ListValue(list)) => Self::List(&list.values),

@@ -315,7 +315,11 @@ fn attribute(context: &Struct, path: &str) -> Option<Value> {
             _ => None,
         };
     }
-    here.filter(|value| !matches!(value.kind, None | Some(Kind::NullValue(_))))
+    here.filter(|value| match value.kind {
+        None | Some(Kind::NullValue(_)) => false,
+        Some(Kind::NumberValue(number)) => number.is_finite(),
+        _ => true,
+    })
 }
 
 /// A scalar as text that tells types apart; equal texts are equal values. NaN and non-scalars have none.
