@@ -1,30 +1,51 @@
-#!/bin/sh
-# Runs every target of this folder under libFuzzer, one after the other, on the stable compiler and without cargo-fuzz:
-#
-#   tests/fuzz/run.sh [SECONDS [TARGET...]]        60 seconds each without a word
-#
-# What is found lies in target/fuzz/runs/TARGET, beside the corpus, which the next run begins with. Coverage guides the inputs;
-# no sanitizer looks for bad memory, of which safe code has none: panics, overflows and failed assertions are found.
-set -eu
-cd "$(dirname "$0")"
-seconds=${1:-60}
-[ $# -eq 0 ] || shift
-[ $# -gt 0 ] || set -- $(sed -n 's/^name = "\(.*\)"$/\1/p' Cargo.toml | grep -v featureops-fuzz)
-golden=$(cd ../../proto/golden && pwd)
-mkdir -p ../../target/fuzz/runs
-folder=$(cd ../../target/fuzz && pwd)
-host=$(rustc -vV | sed -n 's/^host: //p')
-export RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
--Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table -Ccodegen-units=1"
-# With a target named, build scripts and macros are built without these flags.
-cargo build --release --locked --bins --target "$host" --target-dir "$folder"
-for target in "$@"; do
-  mkdir -p "$folder/runs/$target/corpus"
-  seeds=
-  [ ! -d "seeds/$target" ] || seeds=$PWD/seeds/$target
-  [ "$target" != log_entry ] || seeds=$golden
-  echo "$target"
-  (cd "$folder/runs/$target" && "$folder/$host/release/$target" corpus $seeds -max_total_time="$seconds" -max_len=65536 \
-    -rss_limit_mb=2048 -print_final_stats=1 >log 2>&1) || { tail -40 "$folder/runs/$target/log"; exit 1; }
-  grep -E "DONE|number_of_executed" "$folder/runs/$target/log"
+#!/usr/bin/env bash
+# Usage: tests/fuzz/run.sh [SECONDS [TARGET...]]. Runs libFuzzer on the stable compiler, one target on each core.
+# The default is 60 seconds for each target of a hand-written parser. README.md lists all targets.
+set -euo pipefail
+cd "$(dirname "$0")/../.."
+
+parsers=(otlp remote_write values requests rule_syntax data_file flag_file question_and_code)
+export seconds=${1:-60}
+targets=("${@:2}")
+[ ${#targets[@]} -gt 0 ] || targets=("${parsers[@]}")
+
+# Coverage of these crates guides the fuzzer. The second group is beneath most others, so it is rebuilt only when needed.
+crates=(api coderefs connectors datafile evaluation flagfile language serving telemetry text values)
+for target in "${targets[@]}"; do
+  if [[ " ${parsers[*]} " != *" $target "* ]]; then
+    crates+=(cluster core history state)
+    break
+  fi
 done
+
+# With the binary's package selected, every library gets the features of `cargo build`, and is not compiled again.
+options=(--package featureops --package featureops-fuzz --features featureops-fuzz/libfuzzer)
+for crate in "${crates[@]}"; do
+  # Cargo does not see the flags that .cargo/rustc adds. No other build has two units, which keeps the artifacts apart.
+  options+=(--config "profile.dev.package.featureops-$crate.codegen-units=2")
+  options+=(--config "profile.dev.package.featureops-$crate.opt-level=1")
+done
+FUZZED_CRATES=${crates[*]/#/featureops_} cargo build --locked --keep-going --target-dir target/fuzz "${options[@]}" "${targets[@]/#/--bin=}"
+
+python3 tests/fuzz/seeds.py target/fuzz/runs
+
+# Usage: fuzz TARGET. A finding stays in target/fuzz/runs/TARGET, beside the corpus with which the next run begins.
+fuzz() {
+  local folder=target/fuzz/runs/$1 seeds=tests/fuzz/seeds/$1
+  mkdir -p "$folder"/{corpus,seeds}
+  local corpora=("$folder/corpus" "$folder/seeds")
+  [ "$1" != log_entry ] || seeds=proto/golden
+  [ ! -d "$seeds" ] || corpora+=("$seeds")
+
+  if "target/fuzz/debug/$1" "${corpora[@]}" -artifact_prefix="$folder/" -max_total_time="$seconds" -timeout=30 \
+    -max_len=65536 -rss_limit_mb=2048 >"$folder/log" 2>&1; then
+    echo "passed $1: $(grep DONE "$folder/log")"
+  else
+    printf 'FAILED %s (see %s/log)\n%s\n' "$1" "$folder" "$(tail -n 40 "$folder/log" | cut -c 1-400)"
+    return 1
+  fi
+}
+export -f fuzz
+
+# shellcheck disable=SC2016
+printf '%s\n' "${targets[@]}" | xargs -n 1 -P "$(nproc)" bash -c 'fuzz "$0"'

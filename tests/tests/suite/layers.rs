@@ -101,6 +101,7 @@ const LAYERS: &[(&str, Names, &[Names])] = &[
     ("command line", &["nodes/cli"], &[STORAGE, STATISTICS]),
     ("binary", &["nodes"], &[STORAGE, STATISTICS]),
     ("simulation", &["simulation"], &[]),
+    ("fuzz targets", &["tests/fuzz"], &[]),
 ];
 
 /// Each crate's folder and normal dependencies, by name.
