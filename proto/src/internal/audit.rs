@@ -1,7 +1,7 @@
-//! The actions of the audit log, and the details that programs read back.
+//! The actions of the audit log, and the wording of its details.
 //!
-//! A record stores both as text, which its hash covers, so that text never changes. Other code
-//! writes and reads it only through this module.
+//! A record stores both as text, which its hash covers, so that text never changes. A detail is
+//! for people. Programs read the record's `facts`.
 
 pub mod detail;
 
@@ -33,6 +33,13 @@ pub fn names_action(filter: &str, action: &str) -> bool {
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('.'))
 }
 
+/// The environment that a record is about, or that holds its resource.
+#[must_use]
+pub fn environment_of_record(record: &AuditRecord) -> Option<&str> {
+    let below = record.resource.strip_prefix(names::ENVIRONMENTS)?;
+    below.split('/').next()
+}
+
 /// Whether a record has one of a request's actions, and is of its environment. An erasure may be of every environment.
 #[must_use]
 pub fn has_action_and_environment(record: &AuditRecord, request: &ListAuditRequest) -> bool {
@@ -40,10 +47,8 @@ pub fn has_action_and_environment(record: &AuditRecord, request: &ListAuditReque
     let has_action =
         request.actions.is_empty() || actions.any(|filter| names_action(filter, &record.action));
 
-    let below = record.resource.strip_prefix(names::ENVIRONMENTS);
-    let environment = below.and_then(|below| below.split('/').next());
     let is_in_environment = request.environment.is_empty()
-        || environment == Some(request.environment.as_str())
+        || environment_of_record(record) == Some(request.environment.as_str())
         || record.resource == names::EVERY_ENVIRONMENT;
     has_action && is_in_environment
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use featureops_proto::internal::audit::AuditAction;
 use featureops_proto::unix_ms;
-use featureops_proto::v1::{AuditRecord, VerifyAuditResponse};
+use featureops_proto::v1::{AuditRecord, FlagChange, VerifyAuditResponse};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
@@ -43,14 +43,28 @@ impl Audit {
         record.previous_hash = self.head.clone();
         record.hash = hash_of(&record);
         self.head.clone_from(&record.hash);
-        self.flag_keys += record.flags.len();
+        self.flag_keys += flag_keys(&record);
         while (self.kept.len() >= MAX_RECORDS || self.flag_keys > MAX_FLAG_KEYS)
             && let Some(oldest) = self.kept.pop_front()
         {
-            self.flag_keys -= oldest.flags.len();
+            self.flag_keys -= flag_keys(&oldest);
         }
         self.kept.push_back(Arc::new(record));
         self.last
+    }
+
+    /// Puts an entry's changes into the facts of one of its records. The next [`Self::append`] makes room for them.
+    pub(crate) fn set_changes(&mut self, number: u64, changes: Vec<FlagChange>) {
+        let index = self.kept.partition_point(|record| record.number < number);
+        let Some(record) = self.kept.get_mut(index).map(Arc::make_mut) else {
+            return;
+        };
+
+        self.flag_keys -= flag_keys(record);
+        if let Some(facts) = &mut record.facts {
+            facts.changes = changes;
+        }
+        self.flag_keys += flag_keys(record);
     }
 
     /// Newest first, below `before` (0: from the newest).
@@ -68,20 +82,24 @@ impl Audit {
             .collect()
     }
 
+    /// The records of the newest log entry, which is at `position`. Oldest first.
+    pub(crate) fn of_entry(&self, position: u64) -> impl Iterator<Item = &AuditRecord> {
+        let newest_first = self.kept.iter().rev();
+        let count = newest_first
+            .take_while(|record| record.position == position)
+            .count();
+        self.kept.range(self.kept.len() - count..).map(Arc::as_ref)
+    }
+
     /// Whether the newest log entry, which is at `position`, has a record about a resource.
     pub(crate) fn names(&self, position: u64, resource: &str) -> bool {
-        let newest_first = self.kept.iter().rev();
-        newest_first
-            .take_while(|record| record.position == position)
+        self.of_entry(position)
             .any(|record| record.resource == resource)
     }
 
     /// Whether the newest log entry, which is at `position`, has a record of an action.
     pub(crate) fn has_action(&self, position: u64, action: AuditAction) -> bool {
-        let newest_first = self.kept.iter().rev();
-        newest_first
-            .take_while(|record| record.position == position)
-            .any(|record| action.is_in(record))
+        self.of_entry(position).any(|record| action.is_in(record))
     }
 
     /// When an action was last accepted, in Unix milliseconds. If the kept records do not reach back to it, this is
@@ -153,21 +171,29 @@ impl Audit {
 
     /// Restores the chain without checking it; see `verify`.
     pub fn restore(records: Vec<AuditRecord>, last: u64, head: Vec<u8>) -> Self {
-        let flag_keys = records.iter().map(|record| record.flags.len()).sum();
         Self {
+            flag_keys: records.iter().map(flag_keys).sum(),
             kept: records.into_iter().map(Arc::new).collect(),
             last,
             head,
-            flag_keys,
         }
     }
 }
 
-/// SHA-256 of the previous record's hash and of the record without its own.
+/// What a record counts toward [`MAX_FLAG_KEYS`].
+fn flag_keys(record: &AuditRecord) -> usize {
+    let changes = record.facts.iter().flat_map(|facts| &facts.changes);
+    let changed = changes.flat_map(|change| &change.flags);
+    let in_changes: usize = changed.map(|flag| 1 + flag.dependents.len()).sum();
+    record.flags.len() + in_changes
+}
+
+/// SHA-256 of the previous record's hash and of the record without its own and without its facts.
 #[must_use]
 pub fn hash_of(record: &AuditRecord) -> Vec<u8> {
     let unhashed = AuditRecord {
         hash: Vec::new(),
+        facts: None,
         ..record.clone()
     };
     Sha256::new()
@@ -179,7 +205,42 @@ pub fn hash_of(record: &AuditRecord) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
+    use featureops_proto::v1::flag_change::Changed;
+
     use super::*;
+
+    #[test]
+    fn changes_leave_the_hash_and_count_toward_the_bound_also_after_a_restore() {
+        let record = AuditRecord {
+            flags: vec!["cart".to_owned()],
+            ..AuditRecord::default()
+        };
+        let mut without_facts = Audit::default();
+        without_facts.append(record.clone());
+
+        let mut audit = Audit::default();
+        let number = audit.append(AuditRecord {
+            facts: Some(Box::default()),
+            ..record
+        });
+        let changed = Changed {
+            flag: "cart".to_owned(),
+            dependents: vec!["coupons".to_owned(), "wallet".to_owned()],
+            ..Changed::default()
+        };
+        let change = FlagChange {
+            flags: vec![changed],
+            ..FlagChange::default()
+        };
+        audit.set_changes(number, vec![change]);
+        assert_eq!(audit.head, without_facts.head);
+        assert!(audit.verify().intact);
+        assert_eq!(audit.flag_keys, 4);
+
+        let records = audit.records().cloned().collect();
+        let restored = Audit::restore(records, audit.last, audit.head.clone());
+        assert_eq!(restored.flag_keys, 4);
+    }
 
     #[test]
     fn changed_missing_and_truncated_records_are_detected() {

@@ -10,7 +10,9 @@ use featureops_proto::log::review_change::Verdict;
 use featureops_proto::log::{
     ChangeRecord, ExecuteSchedule, FlagRecord, NoteRefusal, Refusal, entry,
 };
-use featureops_proto::v1::{AuditRecord, ChangeRequest, FlagVersionRecord, principal, schedule};
+use featureops_proto::v1::{
+    AuditFacts, AuditRecord, ChangeRequest, FlagVersionRecord, principal, schedule,
+};
 use featureops_proto::{Collection, ErrorCode, Name, timestamp};
 use prost::Message as _;
 
@@ -22,7 +24,7 @@ use crate::effect::Effect;
 use crate::replay::levels;
 use crate::state::{Before, Key, key};
 
-const MAX_DETAIL_CHARS: usize = 1_000;
+pub(super) const MAX_DETAIL_CHARS: usize = 1_000;
 /// What is left of a detail beside the longest reason and the words between them.
 const MAX_OUTCOME_CHARS: usize = MAX_DETAIL_CHARS - MAX_REASON_CHARS - 20;
 const MAX_TITLE_CHARS: usize = 300;
@@ -46,6 +48,8 @@ pub(super) struct About {
     pub flags: BTreeSet<String>,
     pub title: String,
     pub reason: String,
+    /// Without the reason, and without the changes, which the entry's end adds.
+    pub facts: AuditFacts,
 }
 
 /// What was done, and to which resource.
@@ -133,6 +137,11 @@ impl State {
             self.explain_own_versions(ctx, &act, &about.flags, &detail);
         }
 
+        let facts = AuditFacts {
+            reason: about.reason,
+            ..about.facts
+        };
+        let has_facts = refused.is_empty() && !self.is_below_current_level();
         let number = self.audit.append(AuditRecord {
             position: ctx.position,
             time: Some(timestamp(ctx.now_ms)),
@@ -148,6 +157,7 @@ impl State {
                 .filter(|flag| featureops_proto::check_id(flag).is_ok())
                 .collect(),
             title: about.title.chars().take(MAX_TITLE_CHARS).collect(),
+            facts: has_facts.then(|| Box::new(facts)),
             ..AuditRecord::default()
         });
 
@@ -253,7 +263,7 @@ impl State {
         reason.as_deref().map_or_else(String::new, kept_reason)
     }
 
-    fn stored_request(&self, name: &str) -> Option<ChangeRequest> {
+    pub(crate) fn stored_request(&self, name: &str) -> Option<ChangeRequest> {
         let stored = self.stored::<ChangeRecord>(part(name, 1), part(name, 3))?;
         stored.value.request
     }
@@ -319,7 +329,7 @@ impl State {
             return;
         }
 
-        // Programs read the detail of a decision's record, so its reason is the record's title.
+        // The detail of a decision's record has only its name and status, so its reason is the record's title.
         let mut description = about.reason.clone();
         if let Some(reason) = self.reason_of_decision(command) {
             if description.is_empty() {

@@ -5,6 +5,7 @@ mod account;
 mod added_metrics;
 mod applied_file;
 pub(crate) mod audience;
+mod audit_facts;
 mod audited;
 pub(crate) mod budgets;
 mod campaign;
@@ -260,6 +261,7 @@ impl State {
             }
         };
 
+        self.store_flag_changes();
         self.queue_changes(effects.get(first_effect..).unwrap_or_default());
         self.before.clear();
         Ok(reply)
@@ -347,7 +349,7 @@ impl State {
         }
 
         let is_audited = !self.is_unaudited(command);
-        let about = is_audited.then(|| self.about(&ctx, &command.kind, words.title));
+        let mut about = is_audited.then(|| self.about(&ctx, &command.kind, words.title));
         let first_effect = effects.len();
         let is_announced =
             matches!(&command.kind, entry::Command::EraseUnit(erase) if self.is_announced(erase));
@@ -371,6 +373,10 @@ impl State {
             Ok(outcome) => {
                 for number in &outcome.touched {
                     self.check_experiment(*number)?;
+                }
+                if let Some(about) = &mut about {
+                    let made = effects.get(first_effect..).unwrap_or_default();
+                    self.add_reached_state(&command.kind, &outcome.done, made, &mut about.facts);
                 }
                 (answered(outcome.done), outcome.detail, String::new())
             }
@@ -448,6 +454,7 @@ impl State {
             flags: concerns.flags,
             title: self.summary_of(command).unwrap_or(title),
             reason: self.reason_of(command),
+            facts: self.facts_of(command),
         }
     }
 

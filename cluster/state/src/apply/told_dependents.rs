@@ -43,6 +43,7 @@ impl State {
         };
         history
             .newest_first()
+            .take_while(|version| version.position >= position)
             .any(|version| version.position == position && !moves_nobody(&version))
     }
 

@@ -255,8 +255,12 @@ impl State {
                 self.queue(KAFKA_OUT, entry.clone());
                 self.queue(WAREHOUSE, entry);
             } else if let Effect::AuditAppended { number } = *effect
-                && let Some(record) = self.audit.newest(number + 1, 1).pop()
+                && let Some(mut record) = self.audit.newest(number + 1, 1).pop()
             {
+                // The changes of a large import would not fit into one Kafka message.
+                if let Some(facts) = &mut record.facts {
+                    facts.changes.clear();
+                }
                 self.queue(
                     KAFKA_OUT,
                     self.outbox_entry(Kind::Audit, record.encode_to_vec()),

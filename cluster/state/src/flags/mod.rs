@@ -3,6 +3,7 @@
 pub(crate) mod audiences;
 pub(crate) mod bucket_order;
 pub(crate) mod carried;
+mod changes;
 pub(crate) mod dependency_graph;
 pub(crate) mod display_names;
 pub mod draws;

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use featureops_core::{Core, offload, store};
-use featureops_proto::internal::audit::{AuditAction, detail};
+use featureops_proto::internal::audit::{AuditAction, kept_reason};
 use featureops_proto::internal::names;
 use featureops_proto::internal::units::{DAY_MS, WEEK_MS};
 use featureops_proto::internal::words::ChangeKind;
@@ -12,8 +12,8 @@ use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::{Action, Status as DecisionStatus};
 use featureops_proto::v1::guard_coverage::Problem;
 use featureops_proto::v1::{
-    AuditRecord, Campaign, Decision, Guard, GuardHealth, GuardTurn, Incident, Webhook,
-    WebhookCursor, WebhookEvent, change_request, incident, principal, schedule,
+    AuditFacts, AuditRecord, Campaign, ChangeRequest, Decision, Guard, GuardHealth, GuardTurn,
+    Incident, Webhook, WebhookCursor, WebhookEvent, change_request, incident, principal, schedule,
 };
 use featureops_proto::{Collection, Name, id_of, unix_ms};
 use featureops_state::State;
@@ -186,6 +186,8 @@ struct Audited<'a> {
     author: &'a str,
     is_automatic: bool,
     detail: &'a str,
+    /// Records from before level 11 have none.
+    facts: Option<&'a AuditFacts>,
 }
 
 /// The events of the audit records that one log entry wrote.
@@ -234,14 +236,16 @@ fn of_audit(state: &State, record: &AuditRecord, events: &mut Vec<WebhookEvent>)
         author: &record.principal.as_ref()?.id,
         is_automatic: record.principal.as_ref()?.kind() == principal::Kind::System,
         detail: &record.detail,
+        facts: record.facts.as_deref(),
     };
 
     let notice = match audited.action {
         AuditAction::ExperimentStop => audited.experiment_stop(state),
         AuditAction::DecisionResolve => audited.resolved_decision(state, events),
         AuditAction::DecisionSubmit => {
-            let submitted = detail::read_decision(audited.detail)?;
-            let decision = state.decision(submitted.environment, submitted.number.parse().ok()?)?;
+            // Without facts, the event comes from the flag's version or from the cursor over decisions.
+            let submitted = Name::parse(&audited.facts?.decision, Collection::Decisions).ok()?;
+            let decision = state.decision(submitted.environment, submitted.id.parse().ok()?)?;
             events.extend(of_decision(&decision));
             None
         }
@@ -313,8 +317,7 @@ impl Audited<'_> {
                 })
             });
 
-        // A stored version may have no position.
-        let (event_type, verb) = if has_completed || detail::completes_rollout(detail) {
+        let (event_type, verb) = if has_completed {
             ("rollout.completed", "completed")
         } else {
             ("rollout.stage", "advanced")
@@ -414,7 +417,7 @@ impl Audited<'_> {
             .stored::<ChangeRecord>(self.environment, id)?
             .value
             .request?;
-        let flag = change.flags.into_iter().next().unwrap_or_default();
+        let flag = change.flags.first().cloned().unwrap_or_default();
         if self.action == AuditAction::ChangeComment {
             let summary = format!("{author} commented on change {id}: {detail}");
             return Some(Notice {
@@ -425,8 +428,9 @@ impl Audited<'_> {
         }
 
         // The request's state may have changed since, so the notice uses the one in the record.
-        let (reached, text) = detail::read_change_request(detail)?;
-        let (event_type, verb) = match reached {
+        let facts = self.facts.cloned();
+        let facts = facts.unwrap_or_else(|| present_facts(self.action, &change));
+        let (event_type, verb) = match change_request::State::from_str_name(&facts.request_state)? {
             change_request::State::Pending => ("change.requested", "requests approval of"),
             change_request::State::Applied => (CHANGE_APPLIED, "applied"),
             change_request::State::Scheduled => ("change.scheduled", "scheduled"),
@@ -440,7 +444,11 @@ impl Audited<'_> {
         } else {
             verb
         };
-        let mut summary = format!("{author} {verb} change {id}: {text}");
+        let text = format!("{} {}", facts.request_summary, facts.request_reason);
+        let mut summary = format!("{author} {verb} change {id}: {}", text.trim_end());
+        if !facts.reason.is_empty() && facts.reason != facts.request_reason {
+            summary += &format!("; reason: {}", facts.reason);
+        }
         if let Some(requester) = change.author.filter(|requester| requester.id != author) {
             summary += &format!(" (requested by {})", requester.id);
         }
@@ -467,6 +475,32 @@ impl Audited<'_> {
                 .flag,
             summary,
         })
+    }
+}
+
+/// For a record without facts: what a stored request still shows of the action on it.
+fn present_facts(action: AuditAction, request: &ChangeRequest) -> AuditFacts {
+    use change_request::State::{Cancelled, Pending, Rejected, Scheduled};
+    let reached = match action {
+        AuditAction::ChangeReject => Rejected,
+        AuditAction::ChangeCancel => Cancelled,
+        AuditAction::ChangeSubmit if request.needs_approval => Pending,
+        // A later action may have ended it. Only a pending request is rejected, and an applied one is never cancelled.
+        _ => match request.state() {
+            Rejected => Pending,
+            Cancelled => Scheduled,
+            present => present,
+        },
+    };
+
+    let review = request.review.as_ref();
+    AuditFacts {
+        request_state: reached.as_str_name().to_owned(),
+        request_summary: review
+            .map(|review| review.summary.clone())
+            .unwrap_or_default(),
+        request_reason: kept_reason(&request.reason),
+        ..AuditFacts::default()
     }
 }
 
@@ -680,4 +714,31 @@ pub(super) async fn announce(
         store::propose(replica, TASK, put_record(CLUSTER, CURSOR_ID, &cursor, "")).await?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_without_facts_tells_its_own_step_of_a_request_that_has_moved_on() {
+        use change_request::State::{Applied, Cancelled, Pending, Rejected, Scheduled};
+        for (action, needs_approval, present, reached) in [
+            (AuditAction::ChangeSubmit, true, Applied, Pending),
+            (AuditAction::ChangeSubmit, false, Applied, Applied),
+            (AuditAction::ChangeSubmit, false, Cancelled, Scheduled),
+            (AuditAction::ChangeApprove, true, Applied, Applied),
+            (AuditAction::ChangeApprove, true, Rejected, Pending),
+            (AuditAction::ChangeReject, true, Pending, Rejected),
+            (AuditAction::ChangeCancel, true, Cancelled, Cancelled),
+        ] {
+            let request = ChangeRequest {
+                state: present.into(),
+                needs_approval,
+                ..ChangeRequest::default()
+            };
+            let facts = present_facts(action, &request);
+            assert_eq!(facts.request_state, reached.as_str_name(), "{action}");
+        }
+    }
 }

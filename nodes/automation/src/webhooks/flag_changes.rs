@@ -1,43 +1,26 @@
-//! The event `change.flag`, which follows a flag's versions and the edits of what it uses, whichever command made them.
+//! The event `change.flag`: which webhooks hear of a log entry's changes to flags, and in which words.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use featureops_proto::internal::audit::AuditAction;
+use featureops_proto::internal::audit::{AuditAction, environment_of_record};
 use featureops_proto::internal::flag::clear_clocks;
-use featureops_proto::internal::words::ChangeKind;
-use featureops_proto::log::ChangeRecord;
 use featureops_proto::v1::decision::Status;
-use featureops_proto::v1::{
-    AuditRecord, Flag, FlagVersionRecord, Guard, Principal, Webhook, WebhookEvent,
-};
+use featureops_proto::v1::flag_change::{Cause, Changed};
+use featureops_proto::v1::{AuditRecord, Flag, FlagChange, Principal, Webhook, WebhookEvent};
 use featureops_proto::{Collection, Name};
 use featureops_state::State;
-use featureops_state::store::{Resource as _, Stored};
+use featureops_state::store::Stored;
 use featureops_text::format::key_of;
 use featureops_text::title;
 
 use super::events::{CHANGE_CANCELLED, ROLLOUT_CANCELLED, event, of_decision};
-use super::{flags_of, selects, wants_type};
+use super::{flags_of, wants_type};
 use crate::learning::record_id;
 
 /// A flag has a new version, or something that it uses has changed.
 pub const CHANGE_FLAG: &str = "change.flag";
 /// For one webhook and one change. A further event counts the other flags.
 const MAX_EVENTS: usize = 50;
-
-/// What a log entry has done to a flag.
-enum Cause<'a> {
-    /// The last version that the entry made. One that sets autonomy counts only if there is no other.
-    Version(Box<FlagVersionRecord>),
-    /// The record of an edit of a segment.
-    Segment(&'a AuditRecord),
-    /// The record of an edit of the environment's shared rules or hashing.
-    Settings(&'a AuditRecord),
-    /// The record of an edit or a removal of its guardrails.
-    Guardrails(&'a AuditRecord),
-    /// The record of an edit of a metric that its guardrails or experiments read.
-    Metric(&'a AuditRecord),
-}
 
 /// Adds `change.flag` to the events of one log entry, for the webhooks that get none of those for the same flag.
 pub(super) fn add(
@@ -52,21 +35,26 @@ pub(super) fn add(
         .collect();
     for environment in environments {
         let is_here =
-            |record: &&AuditRecord| record.resource.split('/').nth(1) == Some(environment.as_str());
+            |record: &&AuditRecord| environment_of_record(record) == Some(environment.as_str());
         let records: Vec<_> = records.iter().filter(is_here).collect();
         let Some(last) = records.last() else {
             continue;
         };
 
-        let causes = causes(state, environment, &records);
-        let entry = Entry {
+        let changes = state.changes_of_entry(environment, &records);
+        let mut entry = Entry {
             state,
             environment,
+            records: &records,
             last,
             is_edit: records.iter().copied().any(edits_flag),
-            dependents: dependents(state, environment, &causes),
-            causes,
+            changes: BTreeMap::new(),
+            dependents: BTreeMap::new(),
         };
+        for change in &changes {
+            entry.add(change);
+        }
+
         events.extend(entry.decision_events());
         let added = entry.events(webhooks, events);
         events.extend(added);
@@ -86,85 +74,6 @@ fn edits_flag(record: &AuditRecord) -> bool {
     )
 }
 
-fn edits_segment(record: &AuditRecord) -> bool {
-    matches!(
-        AuditAction::of(record),
-        Some(
-            AuditAction::SegmentSet
-                | AuditAction::SegmentAddUnits
-                | AuditAction::SegmentRemoveUnits
-                | AuditAction::SegmentUpdateUnits
-        )
-    )
-}
-
-/// The flags that an entry has changed. Its records name them all, among others that it only concerns.
-fn causes<'a>(
-    state: &State,
-    environment: &str,
-    records: &[&'a AuditRecord],
-) -> BTreeMap<&'a str, Cause<'a>> {
-    let mut causes = BTreeMap::new();
-    for record in records.iter().copied() {
-        for flag in &record.flags {
-            if matches!(causes.get(flag.as_str()), Some(Cause::Version(_))) {
-                continue;
-            }
-            if let Some(version) = version_made(state, environment, flag, record) {
-                causes.insert(flag.as_str(), Cause::Version(Box::new(version)));
-            } else if edits_segment(record) {
-                causes.insert(flag.as_str(), Cause::Segment(record));
-            } else if AuditAction::EnvironmentSet.is_in(record) {
-                causes.insert(flag.as_str(), Cause::Settings(record));
-            } else if AuditAction::MetricSet.is_in(record) {
-                causes.entry(flag.as_str()).or_insert(Cause::Metric(record));
-            } else if selects(Guard::AUDIT_NAME, &record.action)
-                && matches!(causes.get(flag.as_str()), None | Some(Cause::Metric(_)))
-            {
-                causes.insert(flag.as_str(), Cause::Guardrails(record));
-            }
-        }
-    }
-    causes
-}
-
-/// The flags that an entry changes only through a prerequisite, each with that prerequisite.
-fn dependents<'a>(
-    state: &State,
-    environment: &str,
-    causes: &BTreeMap<&'a str, Cause<'a>>,
-) -> BTreeMap<String, &'a str> {
-    let mut dependents = BTreeMap::new();
-    for (&flag, cause) in causes {
-        let mut resting = state.resting_on(environment, flag);
-        resting.retain(|dependent| !causes.contains_key(dependent.as_str()));
-        if resting.is_empty() || matches!(cause, Cause::Guardrails(_) | Cause::Metric(_)) {
-            continue;
-        }
-        if let Cause::Version(version) = cause
-            && !state.moves_users(environment, flag, version.position)
-        {
-            continue;
-        }
-        dependents.extend(resting.into_iter().map(|dependent| (dependent, flag)));
-    }
-    dependents
-}
-
-fn version_made(
-    state: &State,
-    environment: &str,
-    flag: &str,
-    record: &AuditRecord,
-) -> Option<FlagVersionRecord> {
-    let history = state.flag_history(environment, flag)?;
-    history
-        .newest_first()
-        .skip_while(|version| version.position > record.position)
-        .take_while(|version| version.position == record.position)
-        .min_by_key(|version| version.change == ChangeKind::SetAutonomy)
-}
-
 fn id_of(principal: Option<&Principal>) -> &str {
     principal.map_or("Somebody", |principal| &principal.id)
 }
@@ -173,13 +82,15 @@ fn id_of(principal: Option<&Principal>) -> &str {
 struct Entry<'a> {
     state: &'a State,
     environment: &'a str,
+    records: &'a [&'a AuditRecord],
     /// The command's own record.
     last: &'a AuditRecord,
     /// It writes a flag's definition, so a rollout that it ends is only a side effect.
     is_edit: bool,
-    causes: BTreeMap<&'a str, Cause<'a>>,
+    /// By the flag's key.
+    changes: BTreeMap<&'a str, (&'a FlagChange, &'a Changed)>,
     /// For each flag that requires a changed flag, directly or indirectly, that flag.
-    dependents: BTreeMap<String, &'a str>,
+    dependents: BTreeMap<&'a str, &'a str>,
 }
 
 fn is_unedited(before: &Flag, after: &Flag) -> bool {
@@ -191,22 +102,32 @@ fn is_unedited(before: &Flag, after: &Flag) -> bool {
     before == after
 }
 
-impl Entry<'_> {
+impl<'a> Entry<'a> {
+    fn add(&mut self, change: &'a FlagChange) {
+        for changed in &change.flags {
+            let flag = changed.flag.as_str();
+            self.changes.insert(flag, (change, changed));
+            for dependent in &changed.dependents {
+                self.dependents.insert(dependent, flag);
+            }
+        }
+    }
+
     /// The events of the decisions that made the entry's versions.
     fn decision_events(&self) -> Vec<WebhookEvent> {
-        let of_cause = |cause: &Cause<'_>| {
-            let Cause::Version(version) = cause else {
-                return None;
-            };
-            let number = key_of(&version.decision).parse().ok()?;
+        let of_change = |change: &FlagChange| {
+            let number = key_of(&change.decision).parse().ok()?;
             let decision = self.state.decision(self.environment, number)?;
             (decision.status() == Status::Applied).then(|| of_decision(&decision))?
         };
-        self.causes.values().filter_map(of_cause).collect()
+        let changes = self.changes.values();
+        changes
+            .filter_map(|&(change, _)| of_change(change))
+            .collect()
     }
 
     fn events(&self, webhooks: &[Stored<Webhook>], specific: &[WebhookEvent]) -> Vec<WebhookEvent> {
-        if self.causes.is_empty() {
+        if self.changes.is_empty() {
             return Vec::new();
         }
 
@@ -231,9 +152,9 @@ impl Entry<'_> {
                 .dependents
                 .iter()
                 .filter(|(_, prerequisite)| !self.listens_to(&webhook.value, prerequisite))
-                .map(|(dependent, _)| dependent.as_str());
+                .map(|(dependent, _)| *dependent);
             let mut flags = self
-                .causes
+                .changes
                 .keys()
                 .copied()
                 .chain(dependents)
@@ -272,44 +193,55 @@ impl Entry<'_> {
     }
 
     fn summary(&self, flag: &str) -> Option<String> {
-        Some(match self.causes.get(flag)? {
-            Cause::Version(version) => self.version_summary(flag, version),
-            Cause::Segment(record) => format!(
-                "{} edited the segment {}, which {flag} uses: {}.",
-                id_of(record.principal.as_ref()),
-                key_of(&record.resource),
-                record.detail
+        let &(change, changed) = self.changes.get(flag)?;
+        let author = id_of(change.author.as_ref());
+        let source = key_of(&change.source);
+        let reason = match change.reason.as_str() {
+            "" => String::new(),
+            reason => format!(" Reason: {reason}"),
+        };
+
+        Some(match change.cause() {
+            Cause::Version => {
+                let edit = self.edit_title(changed).filter(|edit| !edit.is_empty());
+                let edit = edit.map(|edit| format!(" {edit}.")).unwrap_or_default();
+                format!(
+                    "{author} changed {flag} ({}, version {}).{edit}{reason}",
+                    changed.change, changed.flag_version
+                )
+            }
+            Cause::Segment => format!(
+                "{author} edited the segment {source}, which {flag} uses: {}.",
+                self.record_of(change)?.detail
             ),
-            Cause::Settings(record) => format!(
-                "{} changed the environment's shared rules or hashing, which {flag} uses.{}",
-                id_of(record.principal.as_ref()),
-                self.request_reason().unwrap_or_default()
+            Cause::Settings => format!(
+                "{author} changed the environment's shared rules or hashing, which {flag} uses.{reason}"
             ),
-            Cause::Guardrails(record) => format!(
-                "{} changed the guardrails of {flag} ({}): {}.{}",
-                id_of(record.principal.as_ref()),
-                record.action,
-                record.detail,
-                self.request_reason().unwrap_or_default()
-            ),
-            Cause::Metric(record) => format!(
-                "{} edited the metric {}, by which {flag} is judged.{}",
-                id_of(record.principal.as_ref()),
-                key_of(&record.resource),
-                self.request_reason().unwrap_or_default()
-            ),
+            Cause::Guardrails => {
+                let record = self.record_of(change)?;
+                let sentence = format!(
+                    "{author} changed the guardrails of {flag} ({}): {}.",
+                    record.action, record.detail
+                );
+
+                // A record's detail ends with its own reason, but not with that of a change request.
+                let mut facts = record.facts.iter();
+                if facts.any(|facts| !facts.reason.is_empty()) {
+                    sentence
+                } else {
+                    sentence + &reason
+                }
+            }
+            Cause::Metric => {
+                format!("{author} edited the metric {source}, by which {flag} is judged.{reason}")
+            }
+            Cause::Unspecified => format!("{author} changed {flag}.{reason}"),
         })
     }
 
-    /// A sentence with the reason of the change request that the entry has applied.
-    fn request_reason(&self) -> Option<String> {
-        if !AuditAction::of(self.last)?.moves_change_request() {
-            return None;
-        }
-        let id = key_of(&self.last.resource);
-        let stored = self.state.stored::<ChangeRecord>(self.environment, id)?;
-        let reason = stored.value.request?.reason;
-        (!reason.is_empty()).then(|| format!(" Reason: {reason:.500}"))
+    fn record_of(&self, change: &FlagChange) -> Option<&'a AuditRecord> {
+        let mut records = self.records.iter().copied();
+        records.find(|record| record.number == change.record)
     }
 
     fn of_flag(&self, flag: &str, webhooks: Vec<String>) -> Option<WebhookEvent> {
@@ -329,30 +261,13 @@ impl Entry<'_> {
         })
     }
 
-    fn version_summary(&self, flag: &str, version: &FlagVersionRecord) -> String {
-        let mut summary = format!(
-            "{} changed {flag} ({}, version {}).",
-            id_of(version.principal.as_ref()),
-            version.change,
-            version.flag_version
-        );
-
-        let edit = self.edit_title(flag, version).unwrap_or_default();
-        if !edit.is_empty() {
-            summary += &format!(" {edit}.");
-        }
-        if !version.description.is_empty() {
-            summary += &format!(" Reason: {}", version.description);
-        }
-        summary
-    }
-
     /// What the entry did to the flag's definition, if the history still shows that.
-    fn edit_title(&self, flag: &str, version: &FlagVersionRecord) -> Option<String> {
+    fn edit_title(&self, changed: &Changed) -> Option<String> {
+        let history = self.state.flag_history(self.environment, &changed.flag)?;
+        let mut versions = history.newest_first();
+        let version = versions.find(|version| version.flag_version == changed.flag_version)?;
         let after = version.definition.as_ref()?;
-        let history = self.state.flag_history(self.environment, flag)?;
-        let before = history
-            .newest_first()
+        let before = versions
             .skip_while(|earlier| earlier.position >= version.position)
             .find_map(|earlier| earlier.definition);
         match before {

@@ -209,6 +209,7 @@ fn parse_row(row: &csv::StringRecord) -> Result<AuditRecord, String> {
             .ok_or("hash is not a valid hash")?,
         title: field(12).to_owned(),
         flags: field(13).split_whitespace().map(str::to_owned).collect(),
+        facts: None,
     })
 }
 

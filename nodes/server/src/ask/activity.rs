@@ -9,7 +9,6 @@ use featureops_evaluation::lint::Serving;
 use featureops_language::request::Step;
 use featureops_language::{FlagState, Intent};
 use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::audit::detail;
 use featureops_proto::internal::cut::{Cut, more_text};
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::v1::{self, AskResponse, AuditRecord, FlagVersionRecord};
@@ -128,10 +127,19 @@ fn is_record_of(
         .filter(|other| other.time == version.time)
         .count()
         == 1;
-    let names_version = record
-        .detail
-        .ends_with(&detail::flag_version(version.flag_version));
-    record.time == version.time && (is_alone || names_version)
+    record.time == version.time && is_alone
+}
+
+/// The reason that a write gave. In a record without facts, a kill's or a resume's whole detail is that reason.
+fn given_reason(record: &AuditRecord) -> Option<String> {
+    let reason = match (record.facts.as_deref(), AuditAction::of(record)) {
+        (Some(facts), _) => facts.reason.clone(),
+        (None, Some(AuditAction::FlagTrip | AuditAction::FlagResume)) => {
+            detail_text(&record.detail)
+        }
+        (None, _) => return None,
+    };
+    (!reason.is_empty()).then_some(reason)
 }
 
 pub fn record_text(record: &AuditRecord) -> String {
@@ -237,16 +245,14 @@ fn timeline(
     });
     let recent = Cut::new(in_time, most).map(|(version, describe)| {
         let (what, changed) = describe();
-        let is_reason = |record: &&AuditRecord| {
-            is_record_of(record, version, versions)
-                && record.action.ends_with(&version.change)
-                && detail::gives_reason(&record.detail)
+        let is_its_record = |record: &&AuditRecord| {
+            is_record_of(record, version, versions) && record.action.ends_with(&version.change)
         };
 
         let reason = Some(&version.description)
             .filter(|description| !description.is_empty())
             .cloned()
-            .or_else(|| Some(detail_text(&records.iter().find(is_reason)?.detail)))
+            .or_else(|| records.iter().filter(is_its_record).find_map(given_reason))
             .map(|reason| format!(": {}", reason.replace(char::is_control, " ")));
 
         let time = moment_text(version.time.as_ref());

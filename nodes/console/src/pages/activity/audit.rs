@@ -1,7 +1,6 @@
 //! The audit log, in sentences.
 
-use featureops_proto::internal::audit::AuditAction;
-use featureops_proto::internal::audit::detail;
+use featureops_proto::internal::audit::{AuditAction, environment_of_record};
 use featureops_proto::internal::names as resource_names;
 use featureops_proto::internal::units::DAY_SECONDS;
 
@@ -69,14 +68,9 @@ pub async fn list(cx: &Context) -> Result<Html> {
     }
 
     let rows = page.records.iter().map(|record| {
-        let environment = record
-            .resource
-            .strip_prefix(resource_names::ENVIRONMENTS)
-            .and_then(|rest| rest.split('/').next());
-
         row![
             ui::titled(sentence(cx, record), second_line(record)),
-            environment.unwrap_or_default(),
+            environment_of_record(record).unwrap_or_default(),
             cx.time(record.time),
             record.number
         ]
@@ -103,13 +97,12 @@ async fn title(cx: &Context, record: &v1::AuditRecord) -> Result<String> {
 
     let name = match AuditAction::of(record) {
         Some(AuditAction::DecisionResolve) => record.resource.clone(),
-        Some(AuditAction::DecisionSubmit) => {
+        Some(AuditAction::DecisionSubmit) => match record.facts.as_deref() {
             // A repeated decision has changed nothing, and the first one's record has the reason.
-            let Some(submitted) = detail::read_decision(&record.detail) else {
-                return Ok(String::new());
-            };
-            resource_names::resource(submitted.environment, "decisions", submitted.number)
-        }
+            Some(facts) if facts.decision.is_empty() => return Ok(String::new()),
+            Some(facts) => facts.decision.clone(),
+            None => return Ok(record.title.clone()),
+        },
         _ => return Ok(record.title.clone()),
     };
 
@@ -265,25 +258,11 @@ fn detail(record: &v1::AuditRecord) -> Html {
             | AuditAction::OversightSet,
         ) => None,
         Some(AuditAction::ChangeComment) => return html! { (record.detail) },
-        Some(AuditAction::DecisionSubmit) => {
-            let Some(decision) = detail::read_decision(&detail) else {
-                return html! {};
-            };
-
-            let page = url_in(
-                decision.environment,
-                &format!("decisions/{}", decision.number),
-                &[],
-            );
-            return html! {
-                a href=(page) { "Decision " (decision.number) } ", " (decision.status.to_lowercase())
-            };
-        }
-        Some(AuditAction::ExperimentSetAllocation) => detail::show_allocation(&detail, text::share),
-        Some(AuditAction::ExperimentSetLayerShare | AuditAction::HoldoutSet) => {
-            Some(detail::show_shares(&detail, text::share))
-        }
-        _ => Some(with_reason_apart(&detail).unwrap_or(detail)),
+        Some(AuditAction::DecisionSubmit) => match record.facts.as_deref() {
+            Some(facts) => return submitted_decision(facts),
+            None => Some(detail),
+        },
+        _ => Some(facts_text(record).unwrap_or(detail)),
     };
 
     ui::prose(&text::capitalized(&with_labels(
@@ -291,18 +270,70 @@ fn detail(record: &v1::AuditRecord) -> Html {
     )))
 }
 
-/// A change's detail runs its summary, which is one sentence, and its reason together.
-fn with_reason_apart(detail: &str) -> Option<String> {
-    detail::read_change_request(detail)?;
-    let mut parts = detail
-        .match_indices(". ")
-        .map(|(at, stop)| detail.split_at(at + stop.len()));
-    let (summary, reason) =
-        parts.find(|(summary, _)| summary.matches('"').count().is_multiple_of(2))?;
-    Some(format!("{summary}Reason: {reason}"))
+/// Empty for a repeated submission.
+fn submitted_decision(facts: &v1::AuditFacts) -> Html {
+    let Some(environment) = facts.decision.split('/').nth(1) else {
+        return html! {};
+    };
+
+    let number = key_of(&facts.decision);
+    let page = url_in(environment, &format!("decisions/{number}"), &[]);
+    html! { a href=(page) { "Decision " (number) } ", " (status_word(facts)) }
+}
+
+fn status_word(facts: &v1::AuditFacts) -> String {
+    facts.decision_status().as_str_name().to_lowercase()
+}
+
+/// What a record's facts say. `None` if they say less than its detail, or if it has none.
+fn facts_text(record: &v1::AuditRecord) -> Option<String> {
+    let facts = record.facts.as_deref()?;
+    let what = match AuditAction::of(record)? {
+        AuditAction::DecisionResolve if !facts.decision.is_empty() => {
+            format!(
+                "decision {} {}",
+                key_of(&facts.decision),
+                status_word(facts)
+            )
+        }
+        AuditAction::ExperimentSetAllocation => {
+            let shares = Vec::from_iter(facts.weights.iter().copied().map(text::share));
+            let scope = if facts.new_users_only {
+                " for new users"
+            } else {
+                ""
+            };
+            format!("to {}{scope}", shares.join(", "))
+        }
+        AuditAction::ExperimentSetLayerShare => format!(
+            "{} to {} of layer {}",
+            text::share(facts.share_before?),
+            text::share(facts.share?),
+            facts.layer
+        ),
+        AuditAction::HoldoutSet if facts.everywhere => {
+            format!("{}, in all experiments", text::share(facts.share?))
+        }
+        AuditAction::HoldoutSet => text::share(facts.share?),
+        action if action.moves_change_request() => {
+            let state = facts.request_state.to_lowercase();
+            match facts.request_reason.as_str() {
+                "" => format!("{state}: {}", facts.request_summary),
+                reason => format!("{state}: {} Reason: {reason}", facts.request_summary),
+            }
+        }
+        _ => return None,
+    };
+
+    if facts.reason.is_empty() || facts.reason == facts.request_reason {
+        Some(what)
+    } else {
+        Some(format!("{what}; reason: {}", facts.reason))
+    }
 }
 
 /// A detail is hashed into the log as released versions wrote it, with the API's names of levels and resources.
+/// This replaces such names word by word, and takes no fact from the text.
 fn with_labels(detail: &str) -> String {
     let label = |word: &str| {
         let name = word.trim_end_matches([',', ';', ':']);
