@@ -36,7 +36,9 @@ pub fn check(state: &State, command: &Command) -> Result<(), Status> {
     }
     let resource = resource_of(command);
     let id = environment_of(&resource);
-    if id == PRODUCTION {
+    // Most writes end here, without a list of all environments.
+    let has_flags = state.environment_flags(id).next().is_some();
+    if id == PRODUCTION || (has_flags && !state.is_deleted(id)) {
         return Ok(());
     }
 

@@ -10,6 +10,7 @@ mod reference;
 mod requests;
 mod schedules;
 mod steps;
+mod typed_text;
 
 use featureops_simulation::story::Story;
 
