@@ -20,7 +20,7 @@ describe("an application with the Node.js provider", { concurrency: 3 }, () => {
     const flag = await node.launched("named");
     const cases = [
       [true, undefined, "mode/in-process app/from%20the%20environment"],
-      [false, ` a\r\n\ud83d${"é".repeat(100)}`, `mode/remote app/a%0D%0A%3F${"%C3%A9".repeat(60)}`],
+      [false, ` a\r\n\ud83d${"é".repeat(100)}`, `mode/remote app/a%0D%0A%EF%BF%BD${"%C3%A9".repeat(60)}`],
       [false, "", "mode/remote"],
     ] as const;
     for (const [inProcess, appName, expected] of cases) {

@@ -22,6 +22,8 @@ DAY_SECONDS = 86_400
 DAY = re.compile(r"(\d{4})-(\d\d)-(\d\d)", re.ASCII)
 # Three numbers without a label, and a fourth, as on .NET and Windows.
 WITH_REVISION = re.compile(r"([^.+-]*\.[^.+-]*\.[^.+-]*)\.([0-9]{1,40})")
+NUMBERS = re.compile(r"[^+-]*")
+LEADING_ZEROS = re.compile(r"(?<![0-9])0+(?=[0-9])")
 
 
 def _comparable(value: Any) -> object:
@@ -54,13 +56,18 @@ def _of_text(holds: Callable[[str], bool]) -> Test:
     return lambda value: isinstance(value, str) and holds(value)
 
 
+def _without_leading_zeros(version: str) -> str:
+    """2027.01.0 as 2027.1.0. A prerelease and build metadata stay as they are."""
+    return NUMBERS.sub(lambda numbers: LEADING_ZEROS.sub("", numbers[0]), version, count=1)
+
+
 def _without_revision(version: str) -> tuple[str, int]:
     found = WITH_REVISION.fullmatch(version)
     return (found[1], int(found[2])) if found and int(found[2]) < 2**64 else (version, 0)
 
 
 def _compare_version(text: str, sign: str, bound: str) -> bool:
-    version, revision = _without_revision(text)
+    version, revision = _without_revision(_without_leading_zeros(text))
     bound_version, bound_revision = _without_revision(bound)
     if compare_versions(version, "=", bound_version):
         return bool(ORDERS[sign](revision, bound_revision))

@@ -31,8 +31,8 @@ _encode_unsorted = json.JSONEncoder(allow_nan=False, ensure_ascii=False, check_c
 def text(value: object) -> str:
     if type(value) is str and value.isascii():
         return value
-    # A node would reject a whole batch for one lone surrogate.
-    return str(value).encode(errors="replace").decode()
+    # A lone surrogate becomes U+FFFD, as on a node.
+    return str(value).encode("utf-16-le", errors="surrogatepass").decode("utf-16-le", errors="replace")
 
 
 def key_text(key: object) -> str:
@@ -40,6 +40,17 @@ def key_text(key: object) -> str:
     if isinstance(key, float):
         key = int(key) if key.is_integer() else _number(key)
     return "" if key is None else text(key)
+
+
+def _id_flaw(key: object) -> str | None:
+    """Why a node would take this value for nobody, although its text looks like an id."""
+    if isinstance(key, bool | list | dict):
+        return "must be text or a whole number"
+    if not isinstance(key, float) or not math.isfinite(key):
+        return None
+    if abs(key) > MAX_EXACT:
+        return "is a rounded number that may have lost digits: pass text or an int"
+    return None if key.is_integer() else "is a number with a fraction: pass text or a whole number"
 
 
 def _number(value: Real | Decimal | float) -> float | None:
@@ -112,6 +123,9 @@ def flatten(context: EvaluationContext | None, more: Mapping[str, object] | None
 
 
 def _attribute(name: object, value: object) -> Any:
+    if name in IDS and (flaw := _id_flaw(_as_builtin(value))):
+        warn(f"the {name} is left out: it {flaw}")
+        return None
     try:
         return (key_text(value) or None) if name in IDS else _plain(value)
     except RecursionError:

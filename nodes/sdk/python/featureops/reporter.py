@@ -18,6 +18,7 @@ from .log import warn
 from .nodes import Nodes, pauses
 from .process import is_uwsgi_loader
 from .repeats import Repeats
+from .values import MAX_ID_BYTES
 
 # Reads are "evaluations" if their context matters, and otherwise "counts", with a few "samples" of their contexts.
 Kind = Literal["evaluations", "samples", "counts", "outcomes"]
@@ -156,8 +157,10 @@ class Reporter:
             value = math.nan
         if value is not None and not math.isfinite(value):
             self.drop(1, f"the value of {metric!r} must be a finite number")
-        elif not 0 < len(unit) <= 1_024:
-            self.drop(1, f"tracking {metric!r} needs a targeting key of 1 to 1,024 characters")
+        elif not unit:
+            self.drop(1, f"the targeting key of {metric!r} is missing or empty")
+        elif len(unit.encode()) > MAX_ID_BYTES:
+            self.drop(1, f"the targeting key of {metric!r} has more than {MAX_ID_BYTES} bytes")
         else:
             named = {"id": _event_id(fields.pop(EVENT_ID))} if EVENT_ID in fields else {}
             outcome = _members(metric=metric[:1_024], unit=unit, value=value, **named)

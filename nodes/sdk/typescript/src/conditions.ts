@@ -25,13 +25,18 @@ function ofText(holds: (text: string) => boolean): Test {
   return (value) => typeof value === "string" && holds(value);
 }
 
+/** 2027.01.0 as 2027.1.0. A prerelease and build metadata stay as they are. */
+function withoutLeadingZeros(version: string): string {
+  return version.replace(/^[^+-]*/, (numbers) => numbers.replace(/(^|\D)0+(?=\d)/g, "$1"));
+}
+
 function withoutRevision(version: string): [string, bigint] {
   const found = WITH_REVISION.exec(version);
   return found && BigInt(found[2]) < 2n ** 64n ? [found[1], BigInt(found[2])] : [version, 0n];
 }
 
 function compareVersion(text: string, sign: Sign, bound: string): boolean {
-  const [version, revision] = withoutRevision(text);
+  const [version, revision] = withoutRevision(withoutLeadingZeros(text));
   const [boundVersion, boundRevision] = withoutRevision(bound);
   if (compareVersions(version, "=", boundVersion)) return compare(revision, sign, boundRevision);
   return compareVersions(version, sign, boundVersion) === true;

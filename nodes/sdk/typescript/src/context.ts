@@ -6,6 +6,7 @@ export type Fields = Attributes & { targetingKey?: string; anonymousId?: string 
 
 export const RECEIPT = "featureopsReceipt";
 export const EVENT_ID = "featureopsEventId";
+export const MAX_ID_BYTES = 1_024;
 const IDS = ["targetingKey", "anonymousId"];
 const MAX_ATTRIBUTES = 63;
 const MAX_ATTRIBUTE_BYTES = 6_000;
@@ -29,16 +30,25 @@ function isWellFormed(text: string): boolean {
   return (text as { isWellFormed?(): boolean }).isWellFormed?.() ?? !SURROGATE.test(text);
 }
 
-/** A node would reject a whole batch for one lone surrogate. */
+/** A lone surrogate becomes U+FFFD, as on a node. */
 export function text(value: unknown): string {
   const given = String(value);
   if (isWellFormed(given)) return given;
-  return given.replace(/[\ud800-\udbff][\udc00-\udfff]|[\ud800-\udfff]/g, (found) => (found.length === 2 ? found : "?"));
+  return given.replace(/[\ud800-\udbff][\udc00-\udfff]|[\ud800-\udfff]/g, (found) => (found.length === 2 ? found : "\ufffd"));
 }
 
-/** 42, 42n and "42" are one user. Null, NaN and a plain object are nobody, or all such users would be one. */
+/** Why a node would take this value for nobody, although its text looks like an id. */
+function idFlaw(key: unknown): string | undefined {
+  if (typeof key === "boolean" || Array.isArray(key) || String(key) === "[object Object]") return "must be text or a whole number";
+  if (!Number.isFinite(key) || Number.isSafeInteger(key)) return undefined;
+  if (Number.isInteger(key)) return "is a rounded number that may have lost digits: pass a string or a bigint";
+  return "is a number with a fraction: pass a string or a whole number";
+}
+
+/** 42, 42n and "42" are one user. Null, NaN and a flawed value are nobody, or several users would be one. */
 function keyText(key: unknown): string | undefined {
-  const isNobody = key === undefined || key === null || Number.isNaN(key) || String(key) === "[object Object]";
+  const isMissing = key === undefined || key === null || (typeof key === "number" && !Number.isFinite(key));
+  const isNobody = isMissing || idFlaw(key) !== undefined;
   return isNobody ? undefined : text(key) || undefined;
 }
 
@@ -77,16 +87,18 @@ function converted(name: string, value: unknown, log: Log): unknown {
   }
 }
 
-function setId(fields: Attributes, name: string, given: unknown): void {
+function setId(fields: Attributes, name: string, given: unknown, log: Log): void {
   const id = typeof given === "string" ? given || undefined : keyText(given);
+  const flaw = id === undefined && given !== undefined && idFlaw(given);
+  if (flaw) log.once(`the ${name} is left out: it ${flaw}`);
   if (fields[name] !== id) fields[name] = id;
 }
 
 /** A copy in JSON's types. NaN and infinities are left out, which rules treat as missing. Every read begins here. */
 export function copyOf(context: Attributes, log: Log): Fields {
   const fields: Attributes = { ...context };
-  setId(fields, "targetingKey", context.targetingKey);
-  setId(fields, "anonymousId", context.anonymousId);
+  setId(fields, "targetingKey", context.targetingKey, log);
+  setId(fields, "anonymousId", context.anonymousId, log);
   for (const name in fields) {
     const given = fields[name];
     if (isPlain(given) && isWellFormed(name)) continue;

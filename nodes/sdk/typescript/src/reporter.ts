@@ -1,6 +1,6 @@
 // Queues reads and outcomes, and sends them in batches until a node has answered for each.
 import { type Batch, batchOf, halves, randomId, stamped } from "./batch.js";
-import { type Attributes, EVENT_ID, eventFields, type Fields, RECEIPT, reportable, text } from "./context.js";
+import { type Attributes, bytes, EVENT_ID, eventFields, type Fields, MAX_ID_BYTES, RECEIPT, reportable, text } from "./context.js";
 import { describeResponse, nodesAnswer } from "./failures.js";
 import { delay, type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
 import { type Log, type Options, timeout } from "./options.js";
@@ -99,9 +99,8 @@ export class Reporter {
     if (value !== undefined && !Number.isFinite(value)) {
       return this.drop(1, `the value of '${metric}' must be a finite number`);
     }
-    if (!unit || unit.length > 1_024) {
-      return this.drop(1, `tracking '${metric}' needs a targeting key of 1 to 1,024 characters`);
-    }
+    if (!unit) return this.drop(1, `the targeting key of '${metric}' is missing or empty`);
+    if (bytes(unit) > MAX_ID_BYTES) return this.drop(1, `the targeting key of '${metric}' has more than ${MAX_ID_BYTES} bytes`);
     const isId = typeof id === "string" || typeof id === "bigint" || Number.isSafeInteger(id);
     if (!isId && id !== undefined && id !== null) this.log.once(`the ${EVENT_ID} of '${metric}' is left out: it must be text or a whole number`);
     const outcome = { metric: text(metric.slice(0, 1_024)), unit, value, attributes: reportable(fields, this.log) };

@@ -1,5 +1,5 @@
 // Reads a context's values as a node does. Types never convert unless a rule asks for it.
-import { bytes } from "./context.js";
+import { bytes, MAX_ID_BYTES } from "./context.js";
 
 /** Only a node can tell the answer. */
 export class Inexact extends Error {}
@@ -10,7 +10,6 @@ export function inexact(): never {
 
 /** Larger Unix times are milliseconds. */
 export const MAX_UNIX_SECONDS = 1e11;
-const MAX_ID_BYTES = 1_024;
 const MAX_TIME_LENGTH = 64;
 const DECIMAL_NUMBER = /^[+-]?(\d+(\.\d*)?|\.\d+)(e[+-]?\d+)?$/i;
 const DAY = "(?<year>\\d{4}|\\+\\d{5,}|-\\d{4,})-(?<month>\\d\\d)-(?<day>\\d\\d)";
