@@ -30,7 +30,8 @@ use featureops_text::internal::everywhere::Edit;
 use featureops_text::internal::serving;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
-use featureops_values::json::quote_long_ids;
+use featureops_values::context::{of_cell, put_attribute};
+use featureops_values::json;
 
 use self::everywhere::{EverywhereArgs, Run};
 use super::listing::{MAX_LISTED, note_older, note_older_changes, parse_limit, read_pages};
@@ -562,19 +563,19 @@ impl ContextArgs {
     /// The context of `--context`, `--attribute` and `--unit`, the later overruling the earlier.
     pub fn context(&self) -> Result<prost_types::Struct, Failure> {
         let mut fields = match &self.context {
-            Some(text) => match serde_json::from_slice(&quote_long_ids(text.as_bytes())) {
-                Ok(serde_json::Value::Object(fields)) => fields,
-                Ok(_) => return Err(Failure::usage("--context must be a JSON object")),
-                Err(error) => return Err(Failure::usage(format!("--context: {error}"))),
-            },
+            Some(text) => {
+                match json::read(text.as_bytes(), |bytes| serde_json::from_slice(bytes)) {
+                    Ok(serde_json::Value::Object(fields)) => fields,
+                    Ok(_) => return Err(Failure::usage("--context must be a JSON object")),
+                    Err(error) => return Err(Failure::usage(format!("--context: {error}"))),
+                }
+            }
             None => serde_json::Map::new(),
         };
 
         for text in &self.attributes {
             let (name, value) = split_pair("--attribute", text, "NAME=VALUE, e.g. country=DE")?;
-            let value = serde_json::from_slice(&quote_long_ids(value.as_bytes()))
-                .unwrap_or_else(|_| value.into());
-            featureops_values::context::put_attribute(&mut fields, name, value);
+            put_attribute(&mut fields, name, of_cell(value));
         }
 
         if let Some(unit) = &self.unit {

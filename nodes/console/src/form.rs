@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use featureops_proto::v1::ChangeRequest;
 use featureops_text::conflict::{self, Sides};
-use featureops_values::context::put_attribute;
+use featureops_values::context::{of_cell, of_fields, put_attribute};
+use featureops_values::json;
 use maud::{Html, html};
 use prost_types::{Struct, Timestamp};
 use tonic::Status;
@@ -172,29 +173,28 @@ impl Form {
                 if lines.lines().all(|line| line.contains(['=', ':']))
                     && !lines.starts_with('{') =>
             {
-                let typed =
-                    |value: &str| serde_json::from_str(value).unwrap_or_else(|_| value.into());
                 let pairs = lines
                     .lines()
                     .filter_map(|line| line.split_once('=').or_else(|| line.split_once(':')));
                 let mut fields = serde_json::Map::new();
                 for (name, value) in pairs {
-                    put_attribute(&mut fields, name.trim(), typed(value.trim()));
+                    put_attribute(&mut fields, name.trim(), of_cell(value.trim()));
                 }
                 fields
             }
-            json => serde_json::from_str(json).map_err(|_| {
-                invalid(
-                    "attributes",
-                    "Write one attribute on each line, such as country = DE, or a JSON object.",
-                )
-            })?,
+            object => json::read(object.as_bytes(), |bytes| serde_json::from_slice(bytes))
+                .map_err(|_| {
+                    invalid(
+                        "attributes",
+                        "Write one attribute on each line, such as country = DE, or a JSON object.",
+                    )
+                })?,
         };
 
         if !self.raw("user").is_empty() {
             fields.insert("targetingKey".to_owned(), self.text("user").into());
         }
-        Ok(featureops_values::context::of_fields(fields))
+        Ok(of_fields(fields))
     }
 }
 
@@ -276,7 +276,7 @@ mod tests {
         let expected = r#"{"org": {"plan": "pro", "id": "1152921504606846977"}}"#;
         assert_eq!(
             Some(form.user_context().unwrap().fields),
-            featureops_values::json::parse_fields(expected)
+            json::parse_fields(expected)
         );
     }
 }

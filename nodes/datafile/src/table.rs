@@ -7,6 +7,7 @@ use std::thread::JoinHandle;
 use featureops_proto::internal::cut::Cut;
 use featureops_text::nearest::nearest;
 use featureops_values::time::{any_time, event_time};
+use featureops_values::{IdFlaw, UnitId, id};
 use prost_types::Timestamp;
 use serde_json::Value;
 
@@ -202,6 +203,16 @@ pub(crate) fn no_column(name: &str, names: &[String]) -> String {
     )
 }
 
+fn id_of(kind: Kind, cell: &str) -> Result<&str, IdFlaw> {
+    let text = id::in_cell(cell)?;
+    let is_integer = || text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'-'));
+    if kind == Kind::Json && !is_integer() {
+        let typed: Value = serde_json::from_str(text).map_err(|_| IdFlaw::WrongType)?;
+        UnitId::of_json(&typed)?;
+    }
+    Ok(text)
+}
+
 /// One row. The typed accessors return `None` for a missing value; their errors name the column.
 #[derive(Debug, Clone, Copy)]
 pub struct Row<'a> {
@@ -273,6 +284,17 @@ impl<'a> Row<'a> {
         Some(self.raw(column)).filter(|text| !values::is_missing(text))
     }
 
+    /// The id of a user, a device or an account.
+    pub fn id(&self, column: usize) -> Result<Option<&'a str>, String> {
+        self.text(column).map(|_| self.raw_id(column)).transpose()
+    }
+
+    /// The id in a list, where a marker such as `NA` is an id like any other.
+    pub fn raw_id(&self, column: usize) -> Result<&'a str, String> {
+        let (kind, text) = self.cell(column);
+        id_of(kind, text).map_err(|flaw| self.invalid(column, flaw.as_str()))
+    }
+
     /// A finite number. Booleans count as 1 and 0.
     #[inline]
     pub fn number(&self, column: usize) -> Result<Option<f64>, String> {
@@ -336,8 +358,9 @@ impl<'a> Row<'a> {
         }
     }
 
+    /// An error that names the column and quotes the cell. The reason follows the quote.
     #[cold]
-    pub(crate) fn invalid(&self, column: usize, reason: &str) -> String {
+    pub fn invalid(&self, column: usize, reason: &str) -> String {
         let name = self.table.columns().get(column).map_or("", String::as_str);
         let number = self
             .cells(column)

@@ -2,18 +2,11 @@
 
 use std::sync::{Arc, OnceLock};
 
+use featureops_values::number::is_lossless;
 use featureops_values::time::{NOT_A_TIME, any_time, event_time, has_zone, with_year_first};
 use featureops_values::zone;
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
 use prost_types::Timestamp;
-
-/// An id as every command reads it. A data frame writes the id 17 as `17.0` when its column has a gap.
-#[must_use]
-pub fn without_fraction(text: &str) -> &str {
-    text.strip_suffix(".0")
-        .filter(|whole| whole.bytes().all(|byte| byte.is_ascii_digit()))
-        .unwrap_or(text)
-}
 
 /// Whether text is empty or is what databases, spreadsheets, R or pandas write for a missing value.
 #[inline]
@@ -185,6 +178,19 @@ pub(crate) fn time_text(seconds: i64, nanos: i32, is_utc: bool) -> String {
         text.trim_end_matches('Z')
             .trim_end_matches("T00:00:00")
             .to_owned()
+    }
+}
+
+/// A double of a typed file. One that may have lost digits is written with an exponent, so that it cannot pass for an id.
+pub(crate) struct Double(pub f64);
+
+impl std::fmt::Display for Double {
+    fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if is_lossless(self.0) {
+            write!(formatter, "{}", self.0)
+        } else {
+            write!(formatter, "{:e}", self.0)
+        }
     }
 }
 

@@ -21,9 +21,11 @@ use featureops_terminal::failure::Failure;
 use featureops_terminal::{render, session};
 use featureops_text::format::value_of_json;
 use featureops_text::nearest::{misspelt, suggestion};
-use featureops_values::json;
+use featureops_values::{UnitId, context};
 use prost_types::{Struct, Value};
 use serde_json::Value as Json;
+
+use crate::attribute_cell;
 
 /// Cases of one table.
 const CASES_MAX: usize = 100_000;
@@ -96,7 +98,7 @@ fn of_table(path: &Path) -> Result<Vec<Case>, String> {
     {
         let place = row.error("").trim_end_matches([':', ' ']).to_owned();
         let mut fields = serde_json::Map::new();
-        let mut context = serde_json::Map::new();
+        let mut attributes = serde_json::Map::new();
         for (index, column) in row.table().columns().iter().enumerate() {
             let cell = row.raw(index).trim();
             if cell.is_empty() {
@@ -106,11 +108,15 @@ fn of_table(path: &Path) -> Result<Vec<Case>, String> {
             let column = own_name(column);
             match column {
                 "variant" if cell == "null" => fields.insert(column.to_owned(), Json::Null),
+                "unit" => {
+                    let id = row.raw_id(index).map_err(|message| row.error(&message))?;
+                    fields.insert(column.to_owned(), id.trim().into())
+                }
                 "value" => fields.insert(column.to_owned(), read()),
                 // A context as a whole is JSON in its cell; a column is one attribute.
                 "context" => match read() {
                     Json::Object(given) => {
-                        context.extend(given);
+                        attributes.extend(given);
                         None
                     }
                     _ => return Err(format!("{place}: context: must be a JSON object")),
@@ -120,13 +126,13 @@ fn of_table(path: &Path) -> Result<Vec<Case>, String> {
                 }
                 attribute => {
                     let attribute = attribute.strip_prefix("context.").unwrap_or(attribute);
-                    json::put_attribute(&mut context, attribute, read());
+                    context::put_attribute(&mut attributes, attribute, read());
                     None
                 }
             };
         }
 
-        fields.insert("context".to_owned(), Json::Object(context));
+        fields.insert("context".to_owned(), Json::Object(attributes));
         cases.push(
             of_fields(&place, Json::Object(fields))
                 .map_err(|message| format!("{place}: {message}"))?,
@@ -157,31 +163,14 @@ fn misspelt_columns(columns: &[String]) -> Vec<(&str, &'static str)> {
 /// A cell as an attribute or an expected value.
 fn cell_value(row: &Row<'_>, column: usize) -> Json {
     let cell = row.raw(column).trim();
-    let delimiter = row.table().delimiter();
 
-    // Formats without a delimiter have types of their own, so the text "12345" stays text.
-    if delimiter.is_none() && !cell.starts_with(['{', '[']) {
+    // Other formats than CSV have types of their own, so the text "12345" stays text.
+    if !row.is_untyped(column) && !cell.starts_with(['{', '[']) {
         return row.json(column);
     }
 
-    if crate::facts::versions::is_lost_as_number(*row, column) {
-        return cell.into();
-    }
-
-    // Attributes have no declared type, so versions, IP addresses and phone numbers must stay text.
-    let formatted = cell.contains([',', '\u{a0}', '\u{202f}']) || cell.matches('.').count() == 1;
-    if delimiter != Some(b',')
-        && formatted
-        && let Ok(Some(number)) = row.number(column)
-    {
-        return number.into();
-    }
-
-    match cell {
-        // As spreadsheets and pandas write booleans.
-        "TRUE" | "True" | "FALSE" | "False" => Json::Bool(cell.starts_with('T')),
-        _ => serde_json::from_str(cell).unwrap_or_else(|_| Json::String(cell.to_owned())),
-    }
+    // One column may hold the values of many flags, so it need not have one notation for numbers.
+    attribute_cell::read(*row, column).unwrap_or_else(|_| context::of_cell(cell))
 }
 
 fn of_fields(place: &str, given: Json) -> Result<Case, String> {
@@ -203,10 +192,15 @@ fn of_fields(place: &str, given: Json) -> Result<Case, String> {
         match own_name(&field) {
             "flag" => case.flag = text(given)?,
             "name" => case.name = format!("{place} ({})", text(given)?),
-            "unit" if given.is_u64() => unit = Some(given.to_string()),
-            "unit" => unit = Some(text(given)?),
+            // A case may check what an empty or an overlong key gets.
+            "unit" if given.is_string() => unit = Some(text(given)?),
+            "unit" => {
+                let id =
+                    UnitId::of_json(&given).map_err(|flaw| format!("unit: '{given}' {flaw}"))?;
+                unit = Some(id.as_str().to_owned());
+            }
             "context" => match given {
-                Json::Object(context) => case.context = json::context(context),
+                Json::Object(attributes) => case.context = context::of_fields(attributes),
                 _ => return Err("context: must be an object".to_owned()),
             },
             "variant" if given.is_null() => case.variant = Some(None),

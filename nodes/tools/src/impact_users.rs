@@ -6,8 +6,11 @@ use featureops_datafile::{Options, Row, Table};
 use featureops_evaluation::TARGETING_KEY_ATTRIBUTE;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::table_args::{TableArgs, in_file, print_notes};
+use featureops_values::context::{of_fields, put_attribute};
 use prost_types::Struct;
 use serde_json::{Map, Value};
+
+use crate::attribute_cell;
 
 /// Names of the targeting key's column in order of preference.
 const KEY_COLUMNS: [&str; 8] = [
@@ -60,53 +63,26 @@ fn context(row: Row<'_>) -> Result<Struct, String> {
         .find(|column| row.has(*column) && !row.is_nested(*column))
         .filter(|column| !row.raw(*column).is_empty())
         .ok_or("has no user key; put it in a column named targetingKey, user_id or id")?;
+    let id = row.raw_id(key)?;
 
     let mut user = User::new();
     for (column, name) in row.table().columns().iter().enumerate() {
         let value = if !row.is_untyped(column) {
             row.json(column)
         } else if column == key {
-            Value::from(row.raw(column))
+            Value::from(id)
         } else {
-            infer_type(row, column)?
+            attribute_cell::read(row, column)?
         };
 
         if !value.is_null() {
-            featureops_values::context::put_attribute(&mut user, name, value);
+            put_attribute(&mut user, name, value);
         }
     }
 
-    user.insert(
-        TARGETING_KEY_ATTRIBUTE.to_owned(),
-        Value::from(row.raw(key)),
-    );
+    user.insert(TARGETING_KEY_ATTRIBUTE.to_owned(), Value::from(id));
 
-    Ok(featureops_values::context::of_fields(user))
-}
-
-/// Types a CSV cell. `NO` and `NA` are countries and `007` is a code, so they stay text.
-fn infer_type(row: Row<'_>, column: usize) -> Result<Value, String> {
-    let text = row.raw(column).trim();
-    if text.is_empty() {
-        return Ok(Value::Null);
-    }
-    if crate::facts::versions::is_lost_as_number(row, column) {
-        return Ok(Value::from(text));
-    }
-    let digits = text.replacen('.', "", 1).replacen(',', "", 1);
-    if digits.len() < text.len() && digits.parse::<i128>().is_ok() {
-        return Ok(row.number(column)?.map_or(Value::Null, Value::from));
-    }
-    // Digits grouped by plain spaces alone could be a phone number.
-    let grouped =
-        text.contains(['\u{a0}', '\u{202f}']) || (text.contains(' ') && digits.len() < text.len());
-    if grouped && let Ok(Some(number)) = row.number(column) {
-        return Ok(Value::from(number));
-    }
-    let boolean = text.to_ascii_lowercase().parse::<bool>().map(Value::Bool);
-    Ok(boolean
-        .or_else(|_| serde_json::from_str::<Value>(text))
-        .unwrap_or_else(|_| Value::from(text)))
+    Ok(of_fields(user))
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 #![recursion_limit = "256"]
 
 pub mod analyze;
+mod attribute_cell;
 pub mod bandit;
 pub mod context_table;
 pub mod counts;

@@ -139,10 +139,10 @@ impl Columns {
 
     /// `None` for a row without a user.
     fn event(&self, row: Row<'_>) -> Result<Option<Event>, String> {
-        let Some(user) = row.text(self.user) else {
+        let in_row = |message: String| row.error(&message);
+        let Some(user) = row.id(self.user).map_err(in_row)? else {
             return Ok(None);
         };
-        let in_row = |message: String| row.error(&message);
         let seconds = match self.time {
             Some(column) => {
                 let time = row.event_time(column).map_err(in_row)?;

@@ -11,15 +11,14 @@ use std::path::PathBuf;
 
 use clap::Args;
 use featureops_api::unary;
-use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Header, Options, Table};
-use featureops_evaluation::limits::MAX_UNIT_BYTES;
 use featureops_proto::Collection::Segments;
 use featureops_proto::v1;
 use featureops_terminal::failure::Failure;
 use featureops_terminal::session::{Session, WriteArgs, progress, verb};
 use featureops_terminal::table_args::{TableArgs, in_file, print_notes};
 use featureops_text::format::{count_text, key_of, plural};
+use featureops_values::UnitId;
 
 /// Units and bytes of one request, far below what a node takes.
 const CHUNK_UNITS: usize = 5_000;
@@ -213,7 +212,9 @@ fn units(args: &UnitsArgs) -> Result<Units<'_>, Failure> {
     let Some(path) = &args.file else {
         let units = args.unit.iter();
         return Ok(Box::new(units.map(|unit| {
-            checked(unit.clone()).map_err(|why| Failure::usage(format!("--unit {why}")))
+            UnitId::of_text(unit)
+                .map(|_| unit.clone())
+                .map_err(|flaw| Failure::usage(format!("--unit {flaw}")))
         })));
     };
 
@@ -240,7 +241,7 @@ fn units(args: &UnitsArgs) -> Result<Units<'_>, Failure> {
 
     let mut skipped = 0;
     Ok(Box::new(std::iter::from_fn(move || {
-        next_unit(&mut table, column, &mut skipped)
+        next_unit(&mut table, header, column.unwrap_or(0), &mut skipped)
             .map_err(in_file(path))
             .transpose()
     })))
@@ -260,50 +261,42 @@ pub fn read_list(path: &std::path::Path) -> Result<Vec<String>, Failure> {
     )
     .map_err(in_file(path))?;
     std::iter::from_fn(|| {
-        next_unit(&mut table, None, &mut 0)
+        next_unit(&mut table, Header::List, 0, &mut 0)
             .map_err(in_file(path))
             .transpose()
     })
     .collect()
 }
 
-fn checked(unit: String) -> Result<String, String> {
-    match unit.len() {
-        0 => Err("is empty".to_owned()),
-        bytes if bytes > MAX_UNIT_BYTES => {
-            Err(format!("has {bytes} bytes; the limit is {MAX_UNIT_BYTES}"))
-        }
-        _ => Ok(unit),
-    }
-}
-
 /// The next unit of a table's column, or of a list, in which `NA` is an ordinary key.
 fn next_unit(
     table: &mut Table,
-    column: Option<usize>,
+    header: Header,
+    column: usize,
     skipped: &mut u64,
 ) -> Result<Option<String>, String> {
     while let Some(row) = table.next_row()? {
-        let unit = column
-            .map_or(Some(row.raw(0)), |column| {
-                row.text(column).map(without_fraction)
-            })
-            .unwrap_or_default()
-            .trim_ascii();
-
-        if unit.contains('\n') || row.is_nested(column.unwrap_or(0)) {
+        let cell = row.raw(column).trim_ascii();
+        if cell.contains('\n') || row.is_nested(column) {
             return Err(
                 row.error("holds several values; write one user per row and check the quotes")
             );
         }
-
-        if !unit.is_empty() {
-            return checked(unit.to_owned())
-                .map(Some)
-                .map_err(|reason| row.error(&reason));
+        if cell.is_empty() || (header == Header::Present && row.text(column).is_none()) {
+            *skipped += 1;
+            continue;
         }
 
-        *skipped += 1;
+        let unit = if header == Header::WholeLines {
+            UnitId::of_text(cell)
+                .map(|_| cell)
+                .map_err(|flaw| flaw.to_string())
+        } else {
+            row.raw_id(column).map(str::trim_ascii)
+        };
+        return unit
+            .map(|unit| Some(unit.to_owned()))
+            .map_err(|reason| row.error(&reason));
     }
 
     print_notes(table);
@@ -330,7 +323,10 @@ mod tests {
             },
         )?;
         let column = table.find("unit");
-        std::iter::from_fn(|| next_unit(&mut table, column, &mut 0).transpose()).collect()
+        std::iter::from_fn(|| {
+            next_unit(&mut table, header, column.unwrap_or(0), &mut 0).transpose()
+        })
+        .collect()
     }
 
     #[test]
@@ -347,10 +343,10 @@ mod tests {
         );
 
         assert_eq!(list("idp|1\nidp|2\n").unwrap(), ["idp|1", "idp|2"]);
-        assert_eq!(
-            list(&format!("ada\n{}\n", "x".repeat(2_000))).unwrap_err(),
-            "line 2: has 2000 bytes; the limit is 1024"
-        );
+        assert_eq!(list("17.0\nNA\n").unwrap(), ["17", "NA"]);
+        assert_eq!(read("17.0\n", Header::WholeLines).unwrap(), ["17.0"]);
+        let too_long = list(&format!("ada\n{}\n", "x".repeat(2_000))).unwrap_err();
+        assert!(too_long.starts_with("line 2: ") && too_long.contains("more than 1024 bytes"));
 
         for separator in [",", ";", "\t", "|"] {
             let table = "id; unit\n1;ada\n2;\n3;NULL\n4; bob \n".replace(';', separator);

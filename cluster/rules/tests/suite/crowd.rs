@@ -5,9 +5,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use featureops_evaluation::UnitId;
 use featureops_evaluation::{
-    Context, Snapshot, UnitKey, UnitList, compile, compile_segment, evaluate,
+    Context, Snapshot, UnitId, UnitKey, UnitList, compile, compile_segment, evaluate,
 };
 use featureops_proto::v1::{self, SegmentClause};
 use featureops_rules::{Exposure, Members, Side, Surroundings, exposure};

@@ -36,7 +36,7 @@ pub fn read(
 
     let report = RowReport::read(&mut table, path, |row| {
         columns.update(row.table()).map_err(invalid)?;
-        if columns.unit(row).is_none() {
+        if columns.unit_column(row).is_none() {
             return Ok(skip_guests.then_some(()).ok_or_else(|| GUEST.to_owned()));
         }
         rows += 1;

@@ -1,7 +1,8 @@
 //! JSON Lines, and a JSON array of objects.
 
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Read as _};
 
+use featureops_values::json;
 use serde::de::{Deserializer as _, Error as _, SeqAccess, Visitor};
 use serde_json::Value;
 
@@ -26,10 +27,12 @@ pub fn read_lines(text: &mut Decoded<'_>, sink: &mut Sink) -> Result<(), String>
         if bytes.trim_ascii().is_empty() {
             continue;
         }
-        match serde_json::from_slice(bytes.trim_ascii_end()) {
+        match json::read(bytes.trim_ascii_end(), |line| {
+            serde_json::from_slice::<Value>(line)
+        }) {
             Ok(value) => push_object(&value, sink)?,
             Err(error) => sink.reject(format!(
-                "is not valid JSON at column {}; write one object per line, with null instead of NaN",
+                "is not valid JSON at column {}; write one object per line",
                 error.column()
             )),
         }
@@ -42,7 +45,13 @@ pub fn read_lines(text: &mut Decoded<'_>, sink: &mut Sink) -> Result<(), String>
 
 pub fn read_array(text: &mut Decoded<'_>, sink: &mut Sink) -> Result<(), String> {
     sink.metadata.position_name = "row";
-    let mut parser = serde_json::Deserializer::from_reader(BufReader::new(text));
+    // `Decoded` limits the size of an array.
+    let mut bytes = Vec::new();
+    text.read_to_end(&mut bytes).map_err(message)?;
+    let repaired = json::repaired(&bytes);
+    let exact = json::quote_long_ids(&repaired);
+
+    let mut parser = serde_json::Deserializer::from_slice(&exact);
     parser
         .deserialize_seq(Rows(sink))
         .and_then(|()| parser.end())

@@ -14,7 +14,7 @@ use parquet::schema::types::ColumnDescPtr;
 use super::{Sink, dictionary};
 use crate::batch::{BATCH_ROWS, Column, Kind};
 use crate::options::same_name;
-use crate::values::time_text;
+use crate::values::{Double, time_text};
 
 const BATCH_CELLS: usize = 1 << 17;
 
@@ -167,7 +167,7 @@ impl Decoder {
                 run.numbers(reader, |value| *value, f64::from)
             }
             ColumnReader::DoubleColumnReader(reader) => {
-                run.numbers(reader, |value| *value, f64::from)
+                run.numbers(reader, |value| Double(*value), |double| double.0)
             }
             ColumnReader::ByteArrayColumnReader(reader) => run.cells(reader, |value, column| {
                 push_bytes(&value, descriptor, column)

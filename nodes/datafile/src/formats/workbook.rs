@@ -10,6 +10,7 @@ use super::sink::{MAX_COLUMNS, NOT_A_LIST};
 use super::{Sink, header};
 use crate::batch::Kind;
 use crate::options::Header;
+use crate::values::Double;
 
 /// Cells share their texts, so a small file can describe a very large row or sample.
 const MAX_SAMPLE_BYTES: usize = 4 << 20;
@@ -169,7 +170,8 @@ fn convert(value: Data) -> (Kind, String) {
             Kind::Json,
             ((span.as_f64() * 86_400_000.0).round() / 1_000.0).to_string(),
         ),
-        Data::Int(_) | Data::Float(_) | Data::Bool(_) => (Kind::Json, value.to_string()),
+        Data::Float(number) => (Kind::Json, Double(number).to_string()),
+        Data::Int(_) | Data::Bool(_) => (Kind::Json, value.to_string()),
         other => (Kind::Text, other.to_string().trim().to_owned()),
     }
 }

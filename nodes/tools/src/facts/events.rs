@@ -3,12 +3,13 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use featureops_datafile::values::{self, Zone, without_fraction};
+use featureops_datafile::values::{self, Zone};
 use featureops_datafile::{Options, Row, Table};
 use featureops_evaluation::ANONYMOUS_ID_ATTRIBUTE;
 use featureops_history::tables::coverage::VALUE;
 use featureops_proto::v1;
 use featureops_text::format::value_of_json;
+use featureops_values::id;
 use featureops_values::time::{event_time, has_zone};
 
 use super::date_order::DateOrder;
@@ -305,11 +306,10 @@ impl EventColumns {
         row.text(self.user?)
     }
 
-    /// The user's id, or else the visitor's.
-    pub fn unit<'a>(&self, row: Row<'a>) -> Option<&'a str> {
-        self.user(row)
-            .or_else(|| row.text(self.visitor?))
-            .map(without_fraction)
+    /// The column of the user's id, or else of the visitor's. `None` if the row has neither.
+    pub fn unit_column(&self, row: Row<'_>) -> Option<usize> {
+        let mut columns = [self.user, self.visitor].into_iter().flatten();
+        columns.find(|column| row.text(*column).is_some())
     }
 
     /// Notes a row for [`Self::version_warnings`].
@@ -486,19 +486,27 @@ impl EventColumns {
         }
     }
 
+    /// The cells that identify the row's event. They may be of any type, such as a time and an amount.
+    fn event_id(&self, row: Row<'_>) -> Result<String, String> {
+        let mut parts = Vec::with_capacity(self.ids.len());
+        for column in &self.ids {
+            let cell = match row.text(*column) {
+                Some(cell) => cell.trim(),
+                None if self.has_optional_ids => return Ok(String::new()),
+                None => return Err("has no id".to_owned()),
+            };
+            parts.push(id::in_cell(cell).map_err(|flaw| row.invalid(*column, flaw.as_str()))?);
+        }
+        Ok(parts.join("\t"))
+    }
+
     /// The event's name is empty if the row has none.
     pub fn event(&self, row: Row<'_>) -> Result<v1::Outcome, String> {
         let event_time = self.time.map(|column| self.event_time(row, column));
-
-        let ids = self.ids.iter().map(|column| {
-            row.text(*column)
-                .map(str::trim)
-                .map(without_fraction)
-                .ok_or("has no id")
-        });
+        let unit_column = self.unit_column(row).ok_or("has no user id")?;
 
         Ok(v1::Outcome {
-            unit: self.unit(row).ok_or("has no user id")?.to_owned(),
+            unit: row.raw_id(unit_column)?.to_owned(),
             metric: self
                 .name
                 .and_then(|column| row.text(column))
@@ -513,10 +521,7 @@ impl EventColumns {
             event_time: event_time.transpose()?,
             attributes: self.attributes(row)?,
             receipt: String::new(),
-            id: match ids.collect::<Result<Vec<_>, _>>() {
-                Err(_) if self.has_optional_ids => String::new(),
-                ids => ids?.join("\t"),
-            },
+            id: self.event_id(row)?,
         })
     }
 }

@@ -417,7 +417,7 @@ fn read(
             ));
         }
 
-        if columns.unit(row).is_none() {
+        if columns.unit_column(row).is_none() {
             report.guests += u64::from(args.skip_guests);
             return Ok(args
                 .skip_guests

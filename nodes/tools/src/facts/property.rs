@@ -1,8 +1,10 @@
 //! Reads a cell as the metrics that use its column expect it. Text files do not say what type a cell has.
 
-use featureops_datafile::values::{is_missing, is_missing_category, without_fraction};
+use featureops_datafile::values::{is_missing, is_missing_category};
 use featureops_datafile::{Row, same_name};
 use featureops_proto::v1;
+use featureops_values::json;
+use featureops_values::number::long_id;
 use prost_types::value::Kind;
 use serde_json::Value as Json;
 
@@ -144,17 +146,8 @@ impl Property {
 
         Ok(Some(match self.kind {
             Type::Number => row.number(column)?.into(),
-            Type::Id if row.is_untyped(column) => row.text(column).map(without_fraction).into(),
-            // As a number, a long id would be rounded.
-            Type::Id => match row.json(column) {
-                Json::Number(id) if id.as_u64().is_some_and(|id| id >= 1 << 53) => {
-                    id.to_string().into()
-                }
-                Json::Number(id) if id.as_i64().is_some_and(|id| id <= -(1 << 53)) => {
-                    id.to_string().into()
-                }
-                other => other,
-            },
+            Type::Id if row.is_untyped(column) => row.id(column)?.into(),
+            Type::Id if long_id(raw).is_none() => row.id(column).map(|_| row.json(column))?,
             Type::Boolean if row.is_untyped(column) => row.boolean(column)?.into(),
             _ if stands_for_none
                 && row.is_untyped(column)
@@ -162,7 +155,10 @@ impl Property {
             {
                 return Ok(None);
             }
-            Type::Nested => serde_json::from_str(raw).unwrap_or_else(|_| row.json(column)),
+            Type::Nested => json::read(raw.as_bytes(), |cell| serde_json::from_slice(cell))
+                .unwrap_or_else(|_| row.json(column)),
+            // As a number, a long id would be rounded.
+            _ if long_id(raw).is_some() => raw.into(),
             _ if !row.is_untyped(column) => row.json(column),
             Type::Text => raw.into(),
             // As a number, the version 1.10 would be 1.1.

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use featureops_datafile::values::without_fraction;
 use featureops_datafile::{Row, Table};
 use featureops_proto::v1;
 use featureops_text::nearest::suggestion;
+use featureops_values::{context, id, json};
 use prost_types::Timestamp;
 use serde_json::Value as Json;
 
@@ -105,15 +105,27 @@ impl Columns {
         }
     }
 
-    fn id(&self, row: Row<'_>, field: &str) -> Result<Option<String>, String> {
-        let text = self.text(row, field)?;
-        Ok(text.map(|text| without_fraction(&text).to_owned()))
+    fn unit(&self, row: Row<'_>) -> Result<String, String> {
+        let unit = self
+            .index(row, "unit")
+            .map_or(Ok(None), |index| row.id(index))?;
+        Ok(unit.ok_or("has no user")?.to_owned())
+    }
+
+    /// Empty if the event has none.
+    fn event_id(&self, row: Row<'_>) -> Result<String, String> {
+        let Some(cell) = self.text(row, "id")? else {
+            return Ok(String::new());
+        };
+        id::in_cell(&cell)
+            .map(str::to_owned)
+            .map_err(|flaw| format!("id {flaw}"))
     }
 
     fn event_time(&self, row: Row<'_>) -> Result<Option<Timestamp>, String> {
         let time = |field| {
             self.index(row, field)
-                .map_or(Ok(None), |index| row.time(index))
+                .map_or(Ok(None), |index| row.event_time(index))
         };
         match (time("event_time")?, time("eventTime")?) {
             (Some(_), Some(_)) => Err("event_time and eventTime are the same: give one".to_owned()),
@@ -126,9 +138,8 @@ impl Columns {
             .index(row, "attributes")
             .and_then(|index| row.text(index))
         {
-            Some(text) => {
-                serde_json::from_str(text).map_err(|_| "attributes must be a JSON object")?
-            }
+            Some(text) => json::read(text.as_bytes(), |cell| serde_json::from_slice(cell))
+                .map_err(|_| "attributes must be a JSON object")?,
             None => serde_json::Map::new(),
         };
 
@@ -139,7 +150,7 @@ impl Columns {
             );
         }
 
-        Ok(featureops_values::context::of_fields(attributes).fields)
+        Ok(context::of_fields(attributes).fields)
     }
 
     pub fn outcome(&self, row: Row<'_>, metric: Option<&str>) -> Result<v1::Outcome, String> {
@@ -152,12 +163,12 @@ impl Columns {
             metric: self
                 .name(row, "metric", metric)?
                 .ok_or("has no metric; add the column or --metric")?,
-            unit: self.id(row, "unit")?.ok_or("has no user")?,
+            unit: self.unit(row)?,
             value,
             event_time: self.event_time(row)?,
             attributes: self.attributes(row)?,
             receipt: self.text(row, "receipt")?.unwrap_or_default(),
-            id: self.id(row, "id")?.unwrap_or_default(),
+            id: self.event_id(row)?,
         })
     }
 
@@ -166,7 +177,7 @@ impl Columns {
             experiment: self
                 .name(row, "experiment", experiment)?
                 .ok_or("has no experiment; add the column or --experiment")?,
-            unit: self.id(row, "unit")?.ok_or("has no user")?,
+            unit: self.unit(row)?,
             variant: self.name(row, "variant", None)?.ok_or("has no variant")?,
             event_time: self.event_time(row)?,
             attributes: self.attributes(row)?,
@@ -217,7 +228,7 @@ mod tests {
             first(r#"{"unit":"u","eventTime":"2026-01-02T03:04:05Z"}"#).unwrap()
         );
         assert!(
-            first(r#"{"unit":"u","event_time":1,"eventTime":2}"#)
+            first(r#"{"unit":"u","event_time":1768478400,"eventTime":1768478401}"#)
                 .unwrap_err()
                 .contains("give one")
         );

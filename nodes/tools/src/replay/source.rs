@@ -236,9 +236,7 @@ impl Source {
         mapping: &BTreeMap<String, String>,
     ) -> Result<Record, String> {
         let key = row
-            .text(columns.unit)
-            .filter(|_| !row.is_nested(columns.unit));
-        let key = key
+            .id(columns.unit)?
             .ok_or_else(|| format!("{} is empty or missing", args.unit_column))?
             .to_owned();
         let time = columns.time.map_or(Ok(None), |column| row.time(column))?;

@@ -9,9 +9,8 @@ use featureops_decision::policies::evidence::{Evidence, Trainer};
 use featureops_decision::replay::replay;
 use featureops_decision::result::assess;
 use featureops_decision::traffic::{Audience, Behavior, Traffic};
-use featureops_evaluation::UnitId;
 use featureops_evaluation::{
-    Context, Snapshot, StickyArms, UnitKey, compile, evaluate, personalized,
+    Context, Snapshot, StickyArms, UnitId, UnitKey, compile, evaluate, personalized,
 };
 use featureops_proto::log::entry::Command;
 use featureops_proto::log::{self};
