@@ -45,9 +45,13 @@ impl Mapping {
 
 #[cfg(test)]
 mod tests {
+    use featureops_proto::timestamp;
     use featureops_values::IdFlaw;
+    use featureops_values::json::Json;
+    use serde_json::{Value, json};
 
     use super::*;
+    use crate::segment::Attributes;
 
     #[test]
     fn reads_a_segment_track_event() {
@@ -87,6 +91,55 @@ mod tests {
         for invalid in ["usr=id", "user", "user=a..b", "user=a|"] {
             assert!(Mapping::parse(invalid).is_err(), "{invalid}");
         }
+    }
+
+    /// What the reader makes of a row of the table of awkward values, as JSON.
+    fn read_awkward(kind: &str, value: &[u8]) -> Result<Value> {
+        let (before, after) = match kind {
+            "id" => (r#"{"userId":"#, "}"),
+            "time" => (r#"{"timestamp":"#, "}"),
+            _ => (r#"{"properties":{"note":"#, "}}"),
+        };
+        let record = [before.as_bytes(), value, after.as_bytes()].concat();
+        let mut spare = String::new();
+        let message = Mapping::default().reader().record(&record, &mut spare)?;
+
+        Ok(match kind {
+            "id" => json!(message.user().map_err(|flaw| flaw.to_string())?),
+            "time" => json!(timestamp(message.time_ms()?.unwrap()).to_string()),
+            _ => {
+                let attributes = Attributes::new(&|_| true).properties(&message).finish()?;
+                json!(Json(&attributes["note"]))
+            }
+        })
+    }
+
+    #[test]
+    fn reads_the_table_of_awkward_values() {
+        let table = include_str!("../../../values/tests/awkward.json");
+        let rows: Vec<Value> = serde_json::from_str(table).unwrap();
+        let mut row_count = 0;
+        for row in &rows {
+            let kind = row["kind"].as_str().unwrap();
+            let value: Vec<u8> = match (kind, row["json"].as_str(), row["hex"].as_str()) {
+                ("version" | "list", ..) | (_, None, None) => continue,
+                (_, Some(json), _) => json.into(),
+                (_, None, Some(hex)) => {
+                    let bytes = (0..hex.len())
+                        .step_by(2)
+                        .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
+                    [b'"'].into_iter().chain(bytes).chain([b'"']).collect()
+                }
+            };
+
+            let read = read_awkward(kind, &value);
+            match row["refused"].as_str() {
+                Some(cause) => assert!(read.unwrap_err().contains(cause), "{}", row["name"]),
+                None => assert_eq!(read.as_ref(), Ok(&row["reads"]), "{}", row["name"]),
+            }
+            row_count += 1;
+        }
+        assert_eq!(row_count, 46);
     }
 
     #[test]

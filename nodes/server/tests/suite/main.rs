@@ -17,6 +17,7 @@
 
 mod arbitrary_bytes;
 mod autonomy;
+mod awkward;
 mod cleanup;
 mod connect;
 mod covariates;

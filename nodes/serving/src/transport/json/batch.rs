@@ -100,7 +100,8 @@ pub(super) fn encode(request: &MessageDescriptor, json: &[u8]) -> serde_json::Re
             _ => None,
         };
         let Some(list) = list else {
-            let field = encode_field(request, &name, &serde_json::from_str(member.get())?)
+            let value: Value = serde_json::from_str(member.get())?;
+            let field = encode_field(request, &name, &value)
                 .map_err(|cause| serde_json::Error::custom(format!("{name} {cause}")))?;
             encoded.extend(field);
             continue;
@@ -150,4 +151,40 @@ fn encode_field(message: &MessageDescriptor, name: &str, value: &Value) -> Resul
         _ => return Err(format!("is invalid: {error}")),
     }
     Ok(encoded)
+}
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::ReportOutcomesRequest;
+
+    use super::*;
+
+    #[test]
+    fn the_awkward_times_are_read_to_the_second() {
+        let table = include_str!("../../../../values/tests/awkward.json");
+        let rows: Vec<Value> = serde_json::from_str(table).unwrap();
+        let method = super::super::method_at("/featureops.v1.FactService/ReportOutcomes").unwrap();
+
+        let mut row_count = 0;
+        for row in rows.iter().filter(|row| row["kind"] == "time") {
+            let (Some(time), Some(expected)) = (row["json"].as_str(), row["reads"].as_str()) else {
+                continue;
+            };
+            let json = format!(r#"{{"outcomes": [{{"eventTime": {time}}}]}}"#);
+            let encoded = encode(&method.input(), json.as_bytes()).unwrap();
+            let request = ReportOutcomesRequest::decode(encoded.as_slice()).unwrap();
+            let read = request.outcomes[0].event_time.unwrap();
+            assert_eq!(read.to_string(), expected, "{}", row["name"]);
+            row_count += 1;
+        }
+        assert_eq!(row_count, 8);
+    }
+
+    #[test]
+    fn a_batch_with_too_many_items_is_not_read_item_by_item() {
+        let method = super::super::method_at("/featureops.v1.FactService/ReportOutcomes").unwrap();
+        let json = serde_json::json!({ "outcomes": vec![1; EVENTS_MAX + 1] }).to_string();
+        let error = encode(&method.input(), json.as_bytes()).unwrap_err();
+        assert!(error.to_string().contains("at most 4096 events"));
+    }
 }
