@@ -45,8 +45,9 @@ async fn start_session(
     request: v1::SignInRequest,
 ) -> Result<String> {
     // The node refuses a very long request before it reads the password in it.
-    let mut passwords = request.new_password.iter().chain([&request.password]);
-    if let Some(advice) = passwords.find_map(|password| password_too_long(password)) {
+    let new_password = request.new_password.as_deref();
+    let advice = new_password.and_then(password_too_long);
+    if let Some(advice) = advice.or_else(|| password_too_long(&request.password)) {
         return Err(invalid("password", advice));
     }
 

@@ -127,10 +127,10 @@ fn check_prices(
     campaign: &Campaign,
     ideas: &[CampaignVariant],
 ) -> Result<(), Status> {
-    let (Some(brief), Some(flag)) = (&campaign.brief, state.flag(environment, &campaign.flag))
-    else {
+    let Some(brief) = &campaign.brief else {
         return Ok(());
     };
+    let flag = state.flag(environment, &campaign.flag).unwrap_or_default();
 
     let values = ideas
         .iter()

@@ -238,7 +238,7 @@ fn an_environment_cannot_differ_from_another_only_in_letter_case() {
 #[test]
 fn a_password_of_megabytes_is_told_the_limit() {
     with_browser(|ada, browser| {
-        let invited = ada.json("token invite ben@example.com --role read");
+        let invited = ada.json("token invite ben@example.com --role view");
         let (_, address) = invited["link"]
             .as_str()
             .unwrap()
@@ -247,7 +247,10 @@ fn a_password_of_megabytes_is_told_the_limit() {
         let page = browser.open(address);
 
         let password = "x".repeat(3 << 20);
-        let typed = [("password", password.as_str()), ("repeated", &password)];
+        let typed = [
+            ("password", password.as_str()),
+            ("repeated", password.as_str()),
+        ];
         let refused = browser.submit(&page, "Set password", &typed);
         assert_says(refused.body(), "Use at most 256 characters.");
     });
