@@ -8,13 +8,11 @@ use std::cmp::Ordering;
 use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::v1::Condition;
 use featureops_proto::v1::condition::Operator;
+use featureops_values::time::MAX_UNIX_SECONDS;
 use featureops_values::version::{Version, without_leading_zeros};
 use prost_types::value::Kind;
 
 use crate::context::Seen;
-
-/// Larger Unix times are milliseconds. As seconds this is the year 5138.
-pub(crate) const MAX_UNIX_SECONDS: f64 = 1e11;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]

@@ -13,7 +13,6 @@ use prost_types::value::Kind;
 use prost_types::{Timestamp, Value};
 use regex_lite::{Regex, RegexBuilder};
 
-use crate::bound::MAX_UNIX_SECONDS;
 use crate::condition::Test;
 use crate::context::{Context, Seen};
 use crate::explain::ScalarType;

@@ -33,6 +33,7 @@ use featureops_proto::internal::units::DAY_SECONDS;
 use featureops_proto::internal::value::string_of;
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::{self, rule};
+use featureops_values::time::MAX_UNIX_SECONDS;
 use featureops_values::version::Version;
 use prost_types::Value;
 use prost_types::value::Kind;
@@ -719,8 +720,7 @@ fn by_bound(operator: Operator, x: &Json, bound: &Bound) -> Option<Json> {
         _ => (">=", start),
     };
 
-    let limit =
-        json!({ "if": [{ "<": [x, bound::MAX_UNIX_SECONDS as i64] }, second, second * 1_000] });
+    let limit = json!({ "if": [{ "<": [x, MAX_UNIX_SECONDS as i64] }, second, second * 1_000] });
     let of_number = json!([is_there(x), is_no_list(x), not(is_text(x)), begins_like_a_number(x), { sign: [x, limit] }]);
     Some(json!({ "or": [{ "and": of_text }, { "and": of_number }] }))
 }
