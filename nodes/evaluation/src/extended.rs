@@ -8,6 +8,7 @@ use featureops_proto::internal::value::string_of;
 use featureops_proto::unix_ms;
 use featureops_proto::v1::condition::{Operator, Options};
 use featureops_proto::v1::{self};
+use featureops_values::time::MAX_UNIX_SECONDS;
 use ipnet::IpNet;
 use prost_types::value::Kind;
 use prost_types::{Timestamp, Value};
