@@ -13,7 +13,7 @@ NOW_NS = b"1800000000000000000"
 CODE = {
     "cart.py": 'KEY = "new-cart"\nif client.get_boolean_value(KEY, False) and user:\n    new()\nelse:\n    old()\n',
     "cart.tsx": 'const on = await client.getBooleanValue("new-cart", false);\nconst a = on ? <New /> : <Old />;\n',
-    "cart.go": 'package a\nfunc f() {\n\tif on, _ := c.BooleanValue(x, "new-cart", false, e); !on {\n\t\treturn\n\t}\n}\n',
+    "cart.go": 'package a\nfunc f() {\nif on, _ := c.BooleanValue(x, "new-cart", false, e); !on {\nreturn\n}\n}\n',
     "Cart.java": 'class Cart { int f() { return client.getBooleanValue("new-cart", false) ? 1 : 2; } }\n',
     "Cart.cs": 'class Cart { async void F() { if (await client.GetBooleanValueAsync("new-cart", false)) New(); } }\n',
     "cart.rs": 'fn f() { if client.get_bool_value("new-cart", None, None).await.unwrap_or(false) { new(); } }\n',

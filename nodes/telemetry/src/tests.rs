@@ -1,5 +1,6 @@
 //! Requests in, sums out.
 
+mod flaws;
 mod guarded;
 
 use std::io::Write as _;
