@@ -184,6 +184,10 @@ class LiveResult(unittest.TestCase):
         both = pd.concat([pd.read_parquet(path), rest], ignore_index=True)
         pd.testing.assert_frame_equal(both, export(self.node, "users.parquet")[0])
 
+    def test_the_table_of_hashes_runs_no_formula(self) -> None:
+        table = pd.read_csv(io.StringIO(self.node.run("unit hash =2+3 007 +4930123")), dtype=str)
+        self.assertEqual(list(table.user_id), ["'=2+3", "007", "+4930123"])
+
     def test_the_guide_recomputes_and_joins(self) -> None:
         folder = Path(self.node.folder)
         export(self.node, "users.parquet")

@@ -330,6 +330,12 @@ fn the_command_line_plans_no_flags_file_with_the_state_machine() {
 }
 
 #[test]
+fn only_one_module_writes_csv() {
+    let writers = sources_with("", "csv::Writer");
+    assert!(writers.is_empty(), "call `sheet::line`: {writers:?}");
+}
+
+#[test]
 fn no_doc_comment_depends_on_the_one_above_it() {
     let mut problems = Vec::new();
     for path in tracked().iter().filter(|path| is(path, "rs")) {

@@ -61,3 +61,24 @@ pub fn of_experiments(experiments: &[ExperimentOutcome]) -> String {
 
     sheet.into_text()
 }
+
+#[cfg(test)]
+mod tests {
+    use featureops_proto::v1::MemoryEntry;
+
+    use super::*;
+
+    #[test]
+    fn a_description_does_not_become_a_formula() {
+        let outcome = ExperimentOutcome {
+            entry: Some(MemoryEntry {
+                description: "+10% off".into(),
+                ..MemoryEntry::default()
+            }),
+            ..ExperimentOutcome::default()
+        };
+
+        let sheet = of_experiments(&[outcome]);
+        assert!(sheet.contains(",\"'+10% off\","), "{sheet}");
+    }
+}
