@@ -324,6 +324,48 @@ fn only_one_file_knows_how_an_audience_rule_is_named() {
 }
 
 #[test]
+fn one_function_finds_an_experiments_deciding_phase() {
+    const FILE: &str = "nodes/automation/src/insights/overall.rs";
+    assert_eq!(
+        sources_with("", "deciding_phase("),
+        [FILE],
+        "read `outcome`"
+    );
+    let source = std::fs::read_to_string(root().join(FILE)).unwrap();
+    assert_eq!(source.matches("deciding_phase(").count(), 1);
+}
+
+#[test]
+fn no_program_parses_an_audit_records_detail() {
+    const READS: [&str; 7] = [
+        "contains",
+        "ends_with",
+        "find",
+        "rsplit",
+        "split",
+        "starts_with",
+        "strip_",
+    ];
+
+    let mut problems = sources_with("nodes", "audit::detail");
+    problems.extend(sources_with("nodes", "gives_reason"));
+    for name in sources_with("nodes", "AuditRecord") {
+        let source = std::fs::read_to_string(root().join(&name)).unwrap();
+        let joined: String = source.split_whitespace().collect();
+        if READS
+            .iter()
+            .any(|read| joined.contains(&format!(".detail.{read}")))
+        {
+            problems.push(name);
+        }
+    }
+    assert!(
+        problems.is_empty(),
+        "read the record's `facts`: {problems:?}"
+    );
+}
+
+#[test]
 fn the_command_line_plans_no_flags_file_with_the_state_machine() {
     let planning = sources_with("nodes/cli/src/as_code", "featureops_state");
     assert!(planning.is_empty(), "call `PlanFile`: {planning:?}");

@@ -17,6 +17,7 @@
 mod added_metrics;
 mod arbitrary_bytes;
 mod attribution;
+mod audit_facts;
 mod bad_input;
 mod boundaries;
 mod budgets;

@@ -13,6 +13,7 @@ use self::company::Past;
 use self::questions::Question;
 use super::matrix::doors::browser::Browser;
 use super::matrix::doors::mcp::post;
+use super::rollouts::endpoints::Receiver;
 use super::{assert_says, generated, unwrapped};
 
 const QUESTIONS: usize = 40;
@@ -238,6 +239,11 @@ fn a_winner_that_got_all_traffic_before_its_ship_has_one_result() {
         admin.run("experiment set-allocation banner-test off=0% on=100%");
         story.wait(10 * SECOND);
         assert_says(&admin.run("experiment list"), "on: early result");
+        let chat = Receiver::start(story);
+        admin.run(&format!(
+            "webhook create chat --url {}/ --event experiment.stop",
+            chat.url
+        ));
         admin.run("experiment stop banner-test --ship on");
         story.wait(10 * SECOND);
 
@@ -254,6 +260,19 @@ fn a_winner_that_got_all_traffic_before_its_ship_has_one_result() {
         ] {
             assert_says(&said, "result is that of phase 1");
         }
+
+        for outcome in [
+            &admin.json("experiment status banner-test")["outcome"],
+            &admin.json("experiment analyze banner-test")["outcome"],
+            &admin.json("experiment summary get banner-test")["analysis"]["outcome"],
+        ] {
+            assert_eq!(outcome["users"], compared);
+            assert_eq!(outcome["reading"], "BETTER");
+            assert_eq!(outcome["shippedVariant"], "on");
+        }
+        story.wait_until(60 * SECOND, || !chat.events().is_empty());
+        assert_eq!(chat.events()[0]["data"]["result"]["reading"], "BETTER");
+        assert_says(&browser.read("activity/all"), "To 0%, 100%");
     });
 }
 

@@ -450,6 +450,33 @@ fn a_review_names_the_author_and_the_objection() {
 }
 
 #[test]
+fn an_audit_record_has_its_request_and_its_changes_in_fields() {
+    play(|operator| {
+        create_flags(operator);
+        operator.run_all(&[
+            "change submit --id sale --request-approval --reason 'Spring. Sale' --principal human:ann -- flag on cart",
+            "change approve sale --principal human:ben",
+        ]);
+
+        let records = records(operator, "cart");
+        let facts_of = |action: &str| {
+            let found = records.iter().find(|record| record["action"] == action);
+            found.unwrap()["facts"].clone()
+        };
+        assert_eq!(facts_of("change.submit")["requestState"], "PENDING");
+
+        let approval = facts_of("change.approve");
+        assert_eq!(approval["requestState"], "APPLIED");
+        assert_eq!(approval["requestReason"], "Spring. Sale");
+        let change = &approval["changes"][0];
+        assert_eq!(change["cause"], "VERSION");
+        assert_eq!(change["author"]["id"], "ann");
+        assert_eq!(change["reason"], "Spring. Sale");
+        assert_eq!(change["flags"][0]["flag"], "cart");
+    });
+}
+
+#[test]
 fn a_change_of_guardrails_is_told() {
     play(|operator| {
         create_flags(operator);
