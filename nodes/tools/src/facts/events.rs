@@ -520,8 +520,8 @@ impl EventColumns {
                 .flatten(),
             event_time: event_time.transpose()?,
             attributes: self.attributes(row)?,
-            receipt: String::new(),
             id: self.event_id(row)?,
+            ..v1::Outcome::default()
         })
     }
 }

@@ -169,6 +169,7 @@ impl Columns {
             attributes: self.attributes(row)?,
             receipt: self.text(row, "receipt")?.unwrap_or_default(),
             id: self.event_id(row)?,
+            ..v1::Outcome::default()
         })
     }
 
@@ -186,6 +187,7 @@ impl Columns {
                 .index(row, "forced")
                 .map_or(Ok(None), |index| row.boolean(index))?
                 .unwrap_or(false),
+            ..v1::Exposure::default()
         })
     }
 }
