@@ -34,15 +34,10 @@ struct Row {
 
 /// The rows of a kind that a protocol can carry.
 fn rows(kind: &str) -> Vec<Row> {
-    let bytes_of = |hex: &str| -> Vec<u8> {
-        (0..hex.len())
-            .step_by(2)
-            .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap())
-            .collect()
-    };
-
     let row_of = |row: &Json| {
-        let raw = row["hex"].as_str().map(bytes_of);
+        let raw = row["hex"]
+            .as_str()
+            .map(|digits| hex::decode(digits).unwrap());
         let json = match &raw {
             Some(bytes) => [&b"\""[..], bytes, b"\""].concat(),
             None => row["json"].as_str()?.as_bytes().to_vec(),
@@ -304,7 +299,7 @@ fn flag_for(key: &str, attribute: &str, expected: &Json) -> Flag {
         options: None,
     };
     Flag {
-        name: format!("environments/test/flags/{key}"),
+        name: format!("environments/production/flags/{key}"),
         rules: vec![Rule {
             id: "expected".into(),
             conditions: vec![condition],
@@ -347,7 +342,7 @@ async fn every_protocol_reads_an_awkward_context_alike() {
             ),
             (
                 EVALUATE,
-                json!({ "environment": "test", "flag": key, "context": context }),
+                json!({ "environment": "production", "flag": key, "context": context }),
             ),
         ] {
             let answer = post(&fixture, path, &row.in_json(&request)).await;
@@ -355,7 +350,7 @@ async fn every_protocol_reads_an_awkward_context_alike() {
         }
 
         let request_with = |sent: Value| EvaluateRequest {
-            environment: "test".into(),
+            environment: "production".into(),
             flag: key.clone(),
             context: Some(Struct {
                 fields: [(attribute.to_owned(), sent)].into(),
