@@ -1,4 +1,4 @@
-//! Parses and formats what people type and read: rules, durations, numbers and JSON values.
+//! Parses and formats what people type and read: rules, durations and numbers.
 
 pub mod check;
 pub mod conflict;
