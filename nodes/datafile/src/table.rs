@@ -343,7 +343,7 @@ impl<'a> Row<'a> {
         self.text(column).map(parse).transpose()
     }
 
-    /// The cell with its own type. CSV text is a number only in canonical form, so `007` stays text.
+    /// The cell with its own type. CSV text is a number only in canonical form, so `007` stays text, as does `="7"`.
     pub fn json(&self, column: usize) -> Value {
         match self.cell(column) {
             (Kind::Absent | Kind::Null, _) => Value::Null,
@@ -353,7 +353,10 @@ impl<'a> Row<'a> {
                 let number = text.parse::<serde_json::Number>().ok();
                 number
                     .filter(|number| number.to_string() == text)
-                    .map_or_else(|| text.into(), Value::Number)
+                    .map_or_else(
+                        || id::protected_text(text).unwrap_or(text).into(),
+                        Value::Number,
+                    )
             }
         }
     }

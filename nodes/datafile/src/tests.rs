@@ -330,6 +330,35 @@ fn typed_files_from_other_writers() {
 }
 
 #[test]
+fn a_typed_file_cannot_pass_a_rounded_double_for_an_id() {
+    for file in [
+        &include_bytes!("../fixtures/doubles.xlsx")[..],
+        &include_bytes!("../fixtures/doubles.parquet")[..],
+    ] {
+        let table = Table::from_bytes(file, &Options::default()).unwrap();
+        let rows = Vec::from_iter(table.rows());
+        assert_eq!(rows[0].id(0), Ok(Some("1001")));
+        assert!(rows[1].id(0).unwrap_err().contains("rounded"));
+        assert_eq!(rows[1].number(0), Ok(Some(7.656_119_8e16)));
+        assert!(rows[2].id(0).unwrap_err().contains("fraction"));
+    }
+}
+
+#[test]
+fn a_flawed_json_value_is_repaired_and_broken_json_names_its_cause() {
+    let objects = [r#"{"a":NaN,"b":"x\ud83d"}"#, r#"{"a":2,"b":-Infinity}"#];
+    for text in [objects.join("\n"), format!("[{}]", objects.join(","))] {
+        assert_eq!(read(text, &["a", "b"]).unwrap(), ["? x\u{fffd}", "2 ?"]);
+    }
+
+    let error = read("{\"a\":1}\n{\"a\":2,}\n", &["a"]).unwrap_err();
+    assert!(
+        error.starts_with("line 2: is not valid JSON") && error.contains("(trailing comma)"),
+        "{error}"
+    );
+}
+
+#[test]
 fn a_folder_is_one_table_with_its_partition_columns() {
     let folder = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {

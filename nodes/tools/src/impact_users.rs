@@ -42,7 +42,7 @@ pub fn read(path: &Path, args: &TableArgs) -> Result<Vec<Struct>, Failure> {
     Ok(users)
 }
 
-fn contexts(table: &mut Table) -> Result<Vec<Struct>, String> {
+pub(crate) fn contexts(table: &mut Table) -> Result<Vec<Struct>, String> {
     let mut users = Vec::new();
     while let Some(row) = table.next_row()? {
         if users.len() == MAX_USERS {

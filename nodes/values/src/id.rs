@@ -168,7 +168,8 @@ pub fn in_cell(cell: &str) -> Result<&str, IdFlaw> {
 }
 
 /// The text inside `="007"`, the formula that keeps a spreadsheet from reading it as a number.
-pub(crate) fn protected_text(cell: &str) -> Option<&str> {
+#[must_use]
+pub fn protected_text(cell: &str) -> Option<&str> {
     let text = cell.strip_prefix("=\"")?.strip_suffix('"')?;
     (!text.contains('"')).then_some(text)
 }

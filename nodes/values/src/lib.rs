@@ -8,6 +8,8 @@ pub mod json;
 pub mod number;
 pub mod pasted;
 pub mod protobuf;
+#[cfg(test)]
+mod tests;
 pub mod time;
 pub mod version;
 pub mod zone;

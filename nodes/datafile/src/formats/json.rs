@@ -31,16 +31,23 @@ pub fn read_lines(text: &mut Decoded<'_>, sink: &mut Sink) -> Result<(), String>
             serde_json::from_slice::<Value>(line)
         }) {
             Ok(value) => push_object(&value, sink)?,
-            Err(error) => sink.reject(format!(
-                "is not valid JSON at column {}; write one object per line",
-                error.column()
-            )),
+            Err(error) => sink.reject(not_json(&error)),
         }
 
         sink.end_row(line)?;
     }
 
     Ok(())
+}
+
+fn not_json(error: &serde_json::Error) -> String {
+    // The parser sees one line at a time, so its line number would mislead.
+    let text = error.to_string();
+    let cause = text.split(" at line ").next().unwrap_or_default();
+    format!(
+        "is not valid JSON at column {} ({cause}); write one object per line",
+        error.column()
+    )
 }
 
 pub fn read_array(text: &mut Decoded<'_>, sink: &mut Sink) -> Result<(), String> {

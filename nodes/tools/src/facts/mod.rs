@@ -24,6 +24,8 @@ mod replace;
 mod rows;
 pub mod sender;
 mod spool;
+#[cfg(test)]
+mod tests;
 pub(crate) mod versions;
 
 use std::path::PathBuf;

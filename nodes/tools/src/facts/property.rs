@@ -3,8 +3,8 @@
 use featureops_datafile::values::{is_missing, is_missing_category};
 use featureops_datafile::{Row, same_name};
 use featureops_proto::v1;
-use featureops_values::json;
 use featureops_values::number::long_id;
+use featureops_values::{id, json};
 use prost_types::value::Kind;
 use serde_json::Value as Json;
 
@@ -160,7 +160,7 @@ impl Property {
             // As a number, a long id would be rounded.
             _ if long_id(raw).is_some() => raw.into(),
             _ if !row.is_untyped(column) => row.json(column),
-            Type::Text => raw.into(),
+            Type::Text => id::protected_text(raw).unwrap_or(raw).into(),
             // As a number, the version 1.10 would be 1.1.
             _ if is_dotted(raw) && names_a_version(&self.name) => raw.into(),
             _ => guess(),
