@@ -20,7 +20,7 @@ fn rows(kind: &str) -> Vec<Value> {
 fn sent(row: &Value) -> Option<Value> {
     let spelled = match row["hex"].as_str() {
         Some(hex) => {
-            let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+            let byte = |at: usize| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
             let bytes = Vec::from_iter((0..hex.len()).step_by(2).map(byte));
             [&b"\""[..], &bytes, b"\""].concat()
         }

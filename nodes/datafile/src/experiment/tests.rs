@@ -213,3 +213,21 @@ fn what_is_wrong_is_said() {
         said(&layout(false))
     );
 }
+
+#[test]
+fn ids_that_a_spreadsheet_rounded_do_not_merge_users() {
+    let folder = tempfile::tempdir().unwrap();
+    write(folder.path(), Compression::UNCOMPRESSED);
+    let path = folder.path().join("people.csv");
+    let text = std::fs::read_to_string(&path).unwrap();
+    let (header, rows) = text.split_once('\n').unwrap();
+    let (_, rest) = rows.split_once(',').unwrap();
+    std::fs::write(&path, format!("{header}\n7.65612E+16,{rest}")).unwrap();
+
+    let error = read_file(&path, &layout(true), &Options::default()).unwrap_err();
+    let message = format!("{error:?}");
+    assert!(
+        message.contains("line 2: column 'user': '7.65612E+16' is a rounded number"),
+        "{message}"
+    );
+}
