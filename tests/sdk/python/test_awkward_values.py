@@ -15,6 +15,15 @@ from sdk.python.node_test import NodeTest, serve
 Row = dict[str, Any]
 TABLE: list[Row] = json.loads((Path(__file__).parents[3] / "nodes/values/tests/awkward.json").read_bytes())
 VARIANTS = ("other", "same", "below", "above")
+KEY_RULES = (
+    "targetingKey exists -> a",
+    "anonymousId exists -> a",
+    "targetingKey < 2 -> a",
+    "targetingKey = true -> a",
+    'targetingKey contains "ada" -> a',
+    'targetingKey not in ["true", "ada"] -> a',
+    "always -> split a=50%,b=50%",
+)
 ORDERS = {-1: "below", 0: "same", 1: "above"}
 
 
@@ -90,6 +99,22 @@ class Remote(NodeTest):
         self.assertEqual(provider.dropped, len(causes))
         for cause in causes:
             self.assertIn(cause, "\n".join(logs.output))
+
+    def test_a_key_that_is_no_id_gets_the_variant_that_a_node_gives(self) -> None:
+        flags = [self.experiment("without-user")]
+        variants = "--type string --variant a=a --variant b=b --variant none=none --default none"
+        for number, given_rule in enumerate(KEY_RULES):
+            flags.append(f"key-{number}")
+            self.node.read(f"flag set {flags[-1]} {variants} --rule '{given_rule}'")
+        _, client = self.connect(in_process=self.in_process)
+
+        keys: list[Any] = [True, 1.5, 1e17, 1e21, ["ada"], {"id": "ada"}]
+        for flag in flags:
+            for key in keys:
+                context = {"targetingKey": key, "anonymousId": key}
+                of_node = self.post(f"/ofrep/v1/evaluate/flags/{flag}", {"context": context})["value"]
+                served = client.get_string_value(flag, "fallback", EvaluationContext(key, {"anonymousId": key}))
+                self.assertEqual(served, of_node, (flag, key))
 
 
 class InProcess(Remote):

@@ -12,6 +12,15 @@ const table: Row[] = JSON.parse(
   readFileSync(new URL("../../../nodes/values/tests/awkward.json", import.meta.url), "utf8"),
 );
 const VARIANTS = ["other", "same", "below", "above"];
+const KEY_RULES = [
+  "targetingKey exists -> a",
+  "anonymousId exists -> a",
+  "targetingKey < 2 -> a",
+  "targetingKey = true -> a",
+  'targetingKey contains "ada" -> a',
+  'targetingKey not in ["true", "ada"] -> a',
+  "always -> split a=50%,b=50%",
+];
 
 function rowsOf(kind: string): Row[] {
   return table.filter((row) => row.kind === kind && row.json !== undefined);
@@ -86,8 +95,9 @@ for (const inProcess of [false, true]) {
   });
 
   test(`counts the user that an awkward id names, or says why it names nobody (${where})`, async (t) => {
-    const rows = rowsOf("id");
-    assert(rows.length >= 19);
+    // JSON.stringify writes a rounded number as digits, which the next test sends.
+    const rows = rowsOf("id").filter((row) => row.refused !== "rounded");
+    assert(rows.length >= 18);
     const flag = await node.experiment("ids");
     const warnings: string[] = [];
     const { provider, client, serve, buy } = await connected(t, {
@@ -109,5 +119,27 @@ for (const inProcess of [false, true]) {
     const causes = rows.flatMap((row) => row.refused ?? []);
     assert.equal(provider.dropped, causes.length);
     for (const cause of causes) assert(warnings.join().includes(cause), `${cause}: ${warnings.join("\n")}`);
+  });
+
+  test(`gives a flawed key the variant that a node gives (${where})`, async (t) => {
+    const flags = [await node.experiment("flawed-keys")];
+    const values = "--type string --variant a=a --variant b=b --variant none=none --default none";
+    for (const [number, keyRule] of KEY_RULES.entries()) {
+      flags.push(`key-${number}`);
+      await node.cli(`flag set key-${number} ${values} --rule ${keyRule.replaceAll(" ", "\t")}`);
+    }
+    const warnings: string[] = [];
+    const { client } = await connected(t, { inProcess, onWarning: (message) => warnings.push(message) });
+
+    const headers = { "content-type": "application/json", authorization: `Bearer ${node.token}` };
+    for (const flag of flags) {
+      for (const key of [true, false, 1.5, 1e17, 2 ** 60, 1e21, ["ada"], { id: "ada" }]) {
+        const context = { targetingKey: key as unknown as string, anonymousId: key as unknown as string };
+        const request = { method: "POST", headers, body: JSON.stringify({ context }) };
+        const ofNode = await (await fetch(`${node.url}/ofrep/v1/evaluate/flags/${flag}`, request)).json();
+        assert.equal(await client.getStringValue(flag, "fallback", context), ofNode.value, `${flag}: ${request.body}`);
+      }
+    }
+    assert.match(warnings.join(), /targetingKey is a rounded number/);
   });
 }

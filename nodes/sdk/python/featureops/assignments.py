@@ -6,6 +6,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from .answers import Read
+from .context import user_of
 from .rules import IS_ASSIGNMENT, Rules
 
 # Two generations of this size are kept.
@@ -48,8 +49,8 @@ def _from_rules(variant: str, fingerprint: int, second: int) -> Entry:
 
 def _visitor(read: Read) -> Any:
     """The anonymous id, if it is another one than the user's."""
-    visitor = read.fields.get("anonymousId")
-    return visitor if visitor != read.fields.get("targetingKey") else None
+    visitor = user_of(read.fields, "anonymousId")
+    return visitor if visitor != user_of(read.fields) else None
 
 
 class Assignments:
@@ -73,7 +74,7 @@ class Assignments:
             self._has_sign_ins = True
         if len(self._young) >= GENERATION:
             self._old, self._young = self._young, {}
-        if user := read.fields.get("targetingKey"):
+        if user := user_of(read.fields):
             self._young[hash((read.flag, user))] = entry
 
     def _find(self, read: Read, user: Any, rules: Rules) -> Entry | None:
@@ -84,19 +85,19 @@ class Assignments:
     def visit(self, read: Read, rules: Rules) -> Entry | None:
         """What this process served to the context's anonymous id. Only that may outrank a node's answer."""
         visitor = _visitor(read)
-        of_user = self._find(read, read.fields.get("targetingKey"), rules)
+        of_user = self._find(read, user_of(read.fields), rules)
         # A node has had the last word on this sign-in.
         is_judged = of_user is not None and of_user.judged_visitor == visitor
         return self._find(read, visitor, rules) if visitor and not is_judged else None
 
     def contradicts(self, read: Read, variant: str, rules: Rules) -> bool:
         """Whether the user signed in here with another variant than the rules give."""
-        entry = self._find(read, read.fields.get("targetingKey"), rules) if self._has_sign_ins else None
+        entry = self._find(read, user_of(read.fields), rules) if self._has_sign_ins else None
         return entry is not None and entry.source is Source.SIGN_IN and entry.variant != variant
 
     def from_node(self, read: Read, rules: Rules) -> str | None:
         """The variant that a node gave this user."""
-        entry = self._find(read, read.fields.get("targetingKey"), rules)
+        entry = self._find(read, user_of(read.fields), rules)
         return entry.variant if entry and entry.source is not Source.RULES else None
 
     def keep(
@@ -113,7 +114,7 @@ class Assignments:
                 self._note(read, visit._replace(source=Source.SIGN_IN))
             return rules.assigned(read.flag, visit.variant) or answer
 
-        earlier = self._find(read, read.fields.get("targetingKey"), rules)
+        earlier = self._find(read, user_of(read.fields), rules)
         if earlier and (earlier.source is Source.SIGN_IN or (is_guess and earlier.source is Source.NODE)):
             return rules.assigned(read.flag, earlier.variant) or answer
         if is_served:

@@ -123,14 +123,21 @@ def flatten(context: EvaluationContext | None, more: Mapping[str, object] | None
 
 
 def _attribute(name: object, value: object) -> Any:
-    if name in IDS and (flaw := _id_flaw(_as_builtin(value))):
-        warn(f"the {name} is left out: it {flaw}")
-        return None
+    flaw = _id_flaw(_as_builtin(value)) if name in IDS else None
+    if flaw:
+        warn(f"the {name} names no user: it {flaw}")
     try:
-        return (key_text(value) or None) if name in IDS else _plain(value)
+        # As on a node, rules still see a value that is no id.
+        return (key_text(value) or None) if name in IDS and not flaw else _plain(value)
     except RecursionError:
         warn(f"attribute {name!r} is left out: it is nested too deeply")
         return None
+
+
+def user_of(fields: Mapping[str, Any], name: str = "targetingKey") -> str | None:
+    """An id in a flattened context, where every id is text."""
+    key = fields.get(name)
+    return key if isinstance(key, str) else None
 
 
 def event_fields(context: EvaluationContext | None, properties: Mapping[str, object]) -> dict[str, Any]:

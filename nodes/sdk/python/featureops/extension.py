@@ -109,7 +109,7 @@ def _linked_variant(links: Mapping[str, str], user: str, reading: Reading) -> st
 def _is_left_out(flag: str, user: object, reading: Reading) -> bool:
     if reading.is_unchecked and reading.is_unchecked(flag):
         return True
-    return user is not None and id_text(user) is None
+    return isinstance(user, str) and id_text(user) is None
 
 
 def _account_experiment(flag: str, attribute: str, by_bucket: Rule, scope: Any) -> Choice:
@@ -121,7 +121,7 @@ def _account_experiment(flag: str, attribute: str, by_bucket: Rule, scope: Any) 
 def _user_experiment(flag: str, links: Mapping[str, str], by_bucket: Rule, scope: Any) -> Choice:
     user = scope.get("targetingKey")
     reading: Reading = scope[READING]
-    if _is_left_out(flag, user, reading):
+    if not isinstance(user, str) or _is_left_out(flag, user, reading):
         return Choice(None)
     variant = by_bucket(scope)
     if variant is None:

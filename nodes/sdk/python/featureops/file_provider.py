@@ -15,7 +15,7 @@ from openfeature.track import TrackingEventDetails
 
 from .answers import Kind, Read, untyped_details
 from .assignments import Assignments
-from .context import EVENT_ID, event_fields, flatten, text
+from .context import EVENT_ID, event_fields, flatten, text, user_of
 from .rules_file import TEST_FORMAT, from_test_file
 
 T = TypeVar("T")
@@ -62,7 +62,8 @@ class FeatureOpsFileProvider(AbstractProvider):
         details = tracking_event_details or TrackingEventDetails()
         fields = event_fields(evaluation_context, details.attributes)
         fields.pop(EVENT_ID, None)
-        event = TrackedEvent(tracking_event_name, fields.pop("targetingKey", None), details.value)
+        event = TrackedEvent(tracking_event_name, user_of(fields), details.value)
+        fields.pop("targetingKey", None)
         event.properties = fields
         self.tracked.append(event)
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from cachetools import LRUCache
 
 from .answers import Read
-from .context import encode
+from .context import encode, user_of
 from .freshness import Stamp
 
 # About what Python needs for an entry besides the answer.
@@ -47,7 +47,7 @@ def is_for_everyone(answer: Mapping[str, Any]) -> bool:
 def _audiences(read: Read) -> list[str | bytes]:
     """Those that the context belongs to, the widest first. The last is only itself."""
     own = hashlib.sha256(encode(read.fields).encode()).digest()
-    return [EVERYONE, WITH_KEY, own] if "targetingKey" in read.fields else [EVERYONE, own]
+    return [EVERYONE, WITH_KEY, own] if user_of(read.fields) else [EVERYONE, own]
 
 
 class LastKnown:

@@ -12,7 +12,7 @@ from typing import Any, Literal, get_args
 
 from requests import Response
 
-from .context import EVENT_ID, RECEIPT, encode, key_text, reportable, text
+from .context import EVENT_ID, RECEIPT, encode, key_text, reportable, text, user_of
 from .failures import Unavailable, describe_response
 from .log import warn
 from .nodes import Nodes, pauses
@@ -157,6 +157,8 @@ class Reporter:
             value = math.nan
         if value is not None and not math.isfinite(value):
             self.drop(1, f"the value of {metric!r} must be a finite number")
+        elif not isinstance(unit, str):
+            self.drop(1, f"the targeting key of {metric!r} names no user")
         elif not unit:
             self.drop(1, f"the targeting key of {metric!r} is missing or empty")
         elif len(unit.encode()) > MAX_ID_BYTES:
@@ -184,7 +186,7 @@ class Reporter:
         self._add("evaluations", _with_context(_read(flag, variant, False), fields), time.time())
         if len(self._exposed) > self._max_queue:
             self._exposed_earlier, self._exposed = self._exposed, {}
-        self._exposed[fields.get("targetingKey", "")] = self._added
+        self._exposed[user_of(fields) or ""] = self._added
 
     def publish(self, visitor: str, timeout: float) -> None:
         """Waits for a visitor's queued exposures. A node must have them to keep the variant at the sign-in."""

@@ -3,6 +3,7 @@
 import time
 from typing import Any, NamedTuple
 
+from .context import user_of
 from .freshness import Stamp
 from .rules import IS_ASSIGNMENT, Rules
 from .user_sets import UserSets
@@ -46,8 +47,8 @@ class Snapshot(NamedTuple):
 
     def lacks_store_attributes(self, flag: str, fields: dict[str, Any]) -> bool:
         """Whether a node would look up an attribute in Redis for one of the flag's rules."""
-        known = fields.keys() | self.context.keys()
-        return "targetingKey" in known and not known.issuperset(self.rules.store_attributes(flag))
+        known = fields | self.context
+        return user_of(known) is not None and not all(name in known for name in self.rules.store_attributes(flag))
 
     def changed_since(self, earlier: "Snapshot") -> list[str]:
         """The keys of the flags whose answers may differ."""

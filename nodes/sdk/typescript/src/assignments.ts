@@ -1,5 +1,5 @@
 // The variants that experiments gave through this process, so that a sign-in during an outage moves nobody.
-import type { Fields } from "./context.js";
+import { anonymousIdOf, type Fields, userOf } from "./context.js";
 import { PerUser } from "./per-user.js";
 import type { LocalAnswer, Rules } from "./rules.js";
 
@@ -30,8 +30,8 @@ type Entry = {
 };
 
 /** The anonymous id, if it is another one than the user's. */
-function visitorOf({ targetingKey, anonymousId }: Fields): string | undefined {
-  return anonymousId === targetingKey ? undefined : anonymousId;
+function visitorOf(fields: Fields): string | undefined {
+  return fields.anonymousId === fields.targetingKey ? undefined : anonymousIdOf(fields);
 }
 
 function withVariant(answer: LocalAnswer, variant: string, rules: Rules): LocalAnswer {
@@ -55,7 +55,7 @@ export class Assignments {
 
   /** Whether a node has given this user a variant. */
   isFromNode(flag: string, fields: Fields, rules: Rules): boolean {
-    const entry = this.find(flag, fields.targetingKey, rules);
+    const entry = this.find(flag, userOf(fields), rules);
     return entry?.source === "node" || entry?.judgedVisitor !== undefined;
   }
 
@@ -68,7 +68,7 @@ export class Assignments {
   visit(flag: string, fields: Fields, rules: Rules): Entry | undefined {
     const visitor = visitorOf(fields);
     // A node has had the last word on this sign-in.
-    if (this.find(flag, fields.targetingKey, rules)?.judgedVisitor === visitor) return undefined;
+    if (this.find(flag, userOf(fields), rules)?.judgedVisitor === visitor) return undefined;
     return this.find(flag, visitor, rules);
   }
 
@@ -82,7 +82,7 @@ export class Assignments {
       return withVariant(answer, visit.variant, rules);
     }
 
-    const earlier = this.find(flag, fields.targetingKey, rules);
+    const earlier = this.find(flag, userOf(fields), rules);
     if (earlier?.source === "sign-in" || (isGuess && earlier?.source === "node")) return withVariant(answer, earlier.variant, rules);
     if (!this.isNoting) return answer;
 
@@ -93,8 +93,8 @@ export class Assignments {
     return answer;
   }
 
-  private note(flag: string, { targetingKey }: Fields, entry: Entry): void {
-    if (this.isNoting) this.entries.set(flag, targetingKey, entry);
+  private note(flag: string, fields: Fields, entry: Entry): void {
+    if (this.isNoting) this.entries.set(flag, userOf(fields), entry);
   }
 
   private find(flag: string, user: string | undefined, rules: Rules): Entry | undefined {

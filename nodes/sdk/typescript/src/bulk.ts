@@ -1,5 +1,5 @@
 // All flags for a page's context: fetched through OFREP, refreshed when a node announces a change, and kept for outages.
-import { type Fields, RECEIPT } from "./context.js";
+import { anonymousIdOf, type Fields, RECEIPT, userOf } from "./context.js";
 import { nodesAnswer } from "./failures.js";
 import { Timeline } from "./freshness.js";
 import { delay, type Nodes, pause, type Reply, type Unavailable } from "./nodes.js";
@@ -180,7 +180,8 @@ export class Bulk {
 
   private enter(fields: Fields): void {
     this.fields = fields;
-    this.owners = [digest(fields.targetingKey ?? fields), ...(fields.anonymousId ? [digest(fields.anonymousId)] : [])];
+    const visitor = anonymousIdOf(fields);
+    this.owners = [digest(userOf(fields) ?? fields), ...(visitor ? [digest(visitor)] : [])];
   }
 
   private async update(signal: AbortSignal, isNewContext: boolean): Promise<Unavailable | undefined> {

@@ -2,7 +2,7 @@
 import type { Log } from "./options.js";
 
 export type Attributes = Record<string, unknown>;
-export type Fields = Attributes & { targetingKey?: string; anonymousId?: string };
+export type Fields = Attributes & { targetingKey?: unknown; anonymousId?: unknown };
 
 export const RECEIPT = "featureopsReceipt";
 export const EVENT_ID = "featureopsEventId";
@@ -13,6 +13,7 @@ const MAX_ATTRIBUTE_BYTES = 6_000;
 /** JSON takes at most this many bytes for one UTF-16 unit of a text, and for a number or a boolean. */
 const MAX_UNIT_BYTES = 6;
 const MAX_SCALAR_BYTES = 32;
+const DIGITS = /^-?\d+$/;
 const NOT_ASCII = /[\u0080-\uffff]/;
 const SURROGATE = /[\ud800-\udfff]/;
 const encoder = new TextEncoder();
@@ -37,7 +38,7 @@ export function text(value: unknown): string {
   return given.replace(/[\ud800-\udbff][\udc00-\udfff]|[\ud800-\udfff]/g, (found) => (found.length === 2 ? found : "\ufffd"));
 }
 
-/** Why a node would take this value for nobody, although its text looks like an id. */
+/** What is wrong with a value as an id, although its text looks like one. */
 function idFlaw(key: unknown): string | undefined {
   if (typeof key === "boolean" || Array.isArray(key) || String(key) === "[object Object]") return "must be text or a whole number";
   if (!Number.isFinite(key) || Number.isSafeInteger(key)) return undefined;
@@ -45,11 +46,20 @@ function idFlaw(key: unknown): string | undefined {
   return "is a number with a fraction: pass a string or a whole number";
 }
 
-/** 42, 42n and "42" are one user. Null, NaN and a flawed value are nobody, or several users would be one. */
+/** 42, 42n and "42" are one user. So is a rounded number that JSON writes as digits, because a node reads those as an id. */
 function keyText(key: unknown): string | undefined {
-  const isMissing = key === undefined || key === null || (typeof key === "number" && !Number.isFinite(key));
-  const isNobody = isMissing || idFlaw(key) !== undefined;
+  if (typeof key === "number") return DIGITS.test(String(key)) ? String(key) : undefined;
+  const isNobody = key === undefined || key === null || idFlaw(key) !== undefined;
   return isNobody ? undefined : text(key) || undefined;
+}
+
+/** The user of a flattened context, in which every id is text. */
+export function userOf({ targetingKey }: Fields): string | undefined {
+  return typeof targetingKey === "string" ? targetingKey : undefined;
+}
+
+export function anonymousIdOf({ anonymousId }: Fields): string | undefined {
+  return typeof anonymousId === "string" ? anonymousId : undefined;
 }
 
 function plain(_name: string, value: unknown): unknown {
@@ -88,10 +98,13 @@ function converted(name: string, value: unknown, log: Log): unknown {
 }
 
 function setId(fields: Attributes, name: string, given: unknown, log: Log): void {
-  const id = typeof given === "string" ? given || undefined : keyText(given);
-  const flaw = id === undefined && given !== undefined && idFlaw(given);
-  if (flaw) log.once(`the ${name} is left out: it ${flaw}`);
-  if (fields[name] !== id) fields[name] = id;
+  const isText = typeof given === "string";
+  const flaw = isText || given === undefined ? undefined : idFlaw(given);
+  if (flaw) log.once(`the ${name} ${flaw}`);
+  const id = isText ? given || undefined : keyText(given);
+  // As on a node, rules still see a value that is no id.
+  const value = id ?? (flaw ? given : undefined);
+  if (fields[name] !== value) fields[name] = value;
 }
 
 /** A copy in JSON's types. NaN and infinities are left out, which rules treat as missing. Every read begins here. */

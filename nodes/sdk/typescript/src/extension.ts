@@ -1,6 +1,6 @@
 // The operators that featureops adds to JsonLogic: native conditions, segments, prerequisites and experiments.
 import { compileCondition, type Condition } from "./conditions.js";
-import type { Fields } from "./context.js";
+import { type Fields, userOf } from "./context.js";
 import { type Choice, type Chooser, compile, compileChoice, type Operators, type Rule, type Scope, type Setting } from "./logic.js";
 import { partName } from "./readers.js";
 import type { UserSets } from "./user-sets.js";
@@ -77,7 +77,7 @@ function compileExperiment({ rule, links = {}, attribute }: Experiment, setting:
   return (scope) => {
     const reading = scope as Reading;
     const fields = reading.data;
-    const user = fields.targetingKey;
+    const user = userOf(fields);
     if (reading.isUnchecked?.(setting.flag)) return { variant: null };
     if (user !== undefined && idText(user) === undefined) return { variant: null };
     if (attribute) return { variant: idText(fields[attribute]) ? byBucket(scope) : null, isSplit: true };

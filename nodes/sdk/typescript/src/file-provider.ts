@@ -1,7 +1,7 @@
 // The provider for an application's tests: real rules from a file, without a server.
 import type { EvaluationContext, Provider, ResolutionDetails, TrackingEventDetails } from "@openfeature/server-sdk";
 import { Assignments } from "./assignments.js";
-import { copyOf, eventFields, type Fields, reportable } from "./context.js";
+import { copyOf, eventFields, type Fields, reportable, userOf } from "./context.js";
 import { type AllFlags, type Answer, details, detailsOfAnyType } from "./ofrep.js";
 import { Log } from "./options.js";
 import { fileSystem, fromTestFile, type Held } from "./rules-file.js";
@@ -35,7 +35,8 @@ export class FeatureOpsFileProvider implements Provider {
 
   track(name: string, context: EvaluationContext = {}, eventDetails?: TrackingEventDetails): void {
     const { value, ...given } = eventDetails ?? {};
-    const { targetingKey: user, ...properties } = eventFields(context, given, this.log);
+    const { targetingKey, ...properties } = eventFields(context, given, this.log);
+    const user = userOf({ targetingKey });
     // Tests that compare whole events with these three fields keep passing.
     this.tracked.push(Object.defineProperty({ name, user, value }, "properties", { value: reportable(properties, this.log) }));
   }

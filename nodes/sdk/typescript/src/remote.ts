@@ -1,7 +1,7 @@
 // Evaluates each flag on a node through OFREP, and from the last known values and the rules while none answers.
 import type { ResolutionDetails } from "@openfeature/server-sdk";
 import { RECOVERY_MS } from "./assignments.js";
-import { type Fields, RECEIPT, text } from "./context.js";
+import { type Fields, RECEIPT, text, userOf } from "./context.js";
 import { nodesAnswer } from "./failures.js";
 import { type Freshness, RESTORED_MS, Timeline } from "./freshness.js";
 import { isForEveryone, type Known, type LastKnown } from "./last-known.js";
@@ -196,7 +196,7 @@ export class Remote {
     if (isInOrder && !isGuess && answer.errorCode !== "TYPE_MISMATCH") {
       const isSound = reply.isCurrent && !answer.errorCode && !answer.metadata?.[STORE_STATUS];
       const isReusable = this.sync.isFollowing && isSound && position >= this.sync.changedAt;
-      this.lastKnown.put(flag, body, "targetingKey" in fields, { answer, position, at, digest: isReusable ? this.sync.held?.version : undefined });
+      this.lastKnown.put(flag, body, userOf(fields) !== undefined, { answer, position, at, digest: isReusable ? this.sync.held?.version : undefined });
     }
     const resolved = details(answer, fallback);
     const receipt = resolved.flagMetadata?.[RECEIPT];
@@ -245,7 +245,7 @@ export class Remote {
   }
 
   private known({ flag, body, fields }: Subject): Known | undefined {
-    return this.lastKnown.get(flag, body, "targetingKey" in fields);
+    return this.lastKnown.get(flag, body, userOf(fields) !== undefined);
   }
 
   /** The newer of the last known answer and that of the rules, as far as they are from beyond this position. */

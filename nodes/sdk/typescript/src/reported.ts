@@ -1,5 +1,5 @@
 // The exposures that were queued lately. An equal one would tell a node nothing new, so that read is only counted.
-import type { Fields } from "./context.js";
+import { type Fields, userOf } from "./context.js";
 import { PerUser } from "./per-user.js";
 
 /** A user is reported again after this time, in case a node could not enroll them. */
@@ -35,13 +35,13 @@ export class Reported {
   private readonly latest = new PerUser<Remembered>(REMEMBERED_EXPOSURES);
 
   has(flag: string, { variant, fields, version, at }: Exposure): boolean {
-    const earlier = this.latest.get(flag, fields.targetingKey);
+    const earlier = this.latest.get(flag, userOf(fields));
     if (!earlier || earlier.variant !== variant || earlier.version !== version) return false;
     return Math.abs(at - earlier.at) < REPEAT_MS && isSameContext(earlier.items, fields);
   }
 
   note(flag: string, { variant, fields, version, at }: Exposure, bytes: number): void {
-    if (bytes <= MAX_REMEMBERED_BYTES) this.latest.set(flag, fields.targetingKey, { variant, items: listed(fields), version, at });
+    if (bytes <= MAX_REMEMBERED_BYTES) this.latest.set(flag, userOf(fields), { variant, items: listed(fields), version, at });
   }
 
   /** For when an exposure may be lost. */

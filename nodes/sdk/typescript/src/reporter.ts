@@ -1,6 +1,6 @@
 // Queues reads and outcomes, and sends them in batches until a node has answered for each.
 import { type Batch, batchOf, halves, randomId, stamped } from "./batch.js";
-import { type Attributes, bytes, EVENT_ID, eventFields, type Fields, MAX_ID_BYTES, RECEIPT, reportable, text } from "./context.js";
+import { type Attributes, bytes, EVENT_ID, eventFields, type Fields, MAX_ID_BYTES, RECEIPT, reportable, text, userOf } from "./context.js";
 import { describeResponse, nodesAnswer } from "./failures.js";
 import { delay, type Nodes, pause, sleep, type Unavailable } from "./nodes.js";
 import { type Log, type Options, timeout } from "./options.js";
@@ -99,7 +99,8 @@ export class Reporter {
     if (value !== undefined && !Number.isFinite(value)) {
       return this.drop(1, `the value of '${metric}' must be a finite number`);
     }
-    if (!unit) return this.drop(1, `the targeting key of '${metric}' is missing or empty`);
+    if (unit === undefined) return this.drop(1, `the targeting key of '${metric}' is missing or empty`);
+    if (typeof unit !== "string") return this.drop(1, `the targeting key of '${metric}' names no user`);
     if (bytes(unit) > MAX_ID_BYTES) return this.drop(1, `the targeting key of '${metric}' has more than ${MAX_ID_BYTES} bytes`);
     const isId = typeof id === "string" || typeof id === "bigint" || Number.isSafeInteger(id);
     if (!isId && id !== undefined && id !== null) this.log.once(`the ${EVENT_ID} of '${metric}' is left out: it must be text or a whole number`);
@@ -275,7 +276,7 @@ export class Reporter {
     if (!event || read.receipt) return;
     if (exposure) this.reported.note(flag, exposure, event.bytes);
 
-    this.exposed.set(fields.targetingKey, this.added);
+    this.exposed.set(userOf(fields), this.added);
     if (this.exposed.size <= 2 * this.maxQueue) return;
     for (const user of [...this.exposed.keys()].slice(0, this.maxQueue)) this.exposed.delete(user);
   }

@@ -2,13 +2,13 @@
 //
 // A new targeting key alone may also be a sign-out or another person, so only a context with `anonymous: true` counts as
 // a visitor. The first user who follows takes the visitor's id, and nobody else does.
-import type { Fields } from "./context.js";
+import { type Fields, userOf } from "./context.js";
 import { digest, type Storage, Stored } from "./storage.js";
 
 /** The key changed, and neither context says who is a visitor. */
 export function mayBeUnlinkedSignIn(previous: Fields, next: Fields): boolean {
   const isSilent = ({ anonymous, anonymousId }: Fields): boolean => anonymous === undefined && anonymousId === undefined;
-  return next.targetingKey !== undefined && next.targetingKey !== previous.targetingKey && isSilent(previous) && isSilent(next);
+  return userOf(next) !== undefined && next.targetingKey !== previous.targetingKey && isSilent(previous) && isSilent(next);
 }
 
 const COOKIE = "featureops_visitor";
@@ -37,7 +37,7 @@ export class SignIn {
 
   /** Notes that the page has this context now, and adds `anonymousId` if it belongs to the visitor's user. */
   enter(fields: Fields): Fields {
-    const key = fields.targetingKey;
+    const key = userOf(fields);
     let device = this.device.get();
     if (!key) return fields;
     if (key !== device?.visitor) {

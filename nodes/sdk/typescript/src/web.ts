@@ -12,7 +12,7 @@ import {
   type TrackingEventDetails,
 } from "@openfeature/web-sdk";
 import { Bulk, type WebOptions } from "./bulk.js";
-import { type Fields, flatten, RECEIPT, withTextKeys } from "./context.js";
+import { anonymousIdOf, type Fields, flatten, RECEIPT, userOf, withTextKeys } from "./context.js";
 import { userAgent } from "./identity.js";
 import { Nodes } from "./nodes.js";
 import { type Answer, type Bootstrap, details, failure } from "./ofrep.js";
@@ -47,7 +47,7 @@ export class FeatureOpsProvider implements Provider {
         const receipt = mayExpose ? flagMetadata[RECEIPT] : undefined;
         // A relay that cannot reach a node marks an experiment's answer in place of a receipt.
         const exposes = Boolean(receipt) || (mayExpose && flagMetadata.featureopsExperiment === true);
-        if (exposes) this.exposed = this.bulk.fields.targetingKey;
+        if (exposes) this.exposed = userOf(this.bulk.fields);
         if (exposes && variant && this.exposed) this.recent.note(this.exposed, flagKey, variant);
         const read = { receipt, needsContext: exposes, noExposure: !exposes, errorCode };
         this.reporter.evaluated(flagKey, errorCode ? undefined : variant, this.bulk.fields, read);
@@ -79,7 +79,7 @@ export class FeatureOpsProvider implements Provider {
     this.reporter = new Reporter(options, nodes, this.log, 14_000, new Outbox(nodes.urls, options, options.storage));
     if (bootstrap?.flags) {
       const fields = this.enter(bootstrap.context);
-      this.bulk.start(fields, this.recent.of(fields.anonymousId), bootstrap.flags);
+      this.bulk.start(fields, this.recent.of(anonymousIdOf(fields)), bootstrap.flags);
       // OpenFeature takes a provider without this method for ready, with no wait that a first render could fall into.
       Object.assign(this, { initialize: undefined });
     }
@@ -122,7 +122,7 @@ export class FeatureOpsProvider implements Provider {
     // A node gives the user the visitor's variants only if it has the visitor's exposures.
     const isSignIn = this.exposed !== undefined && this.exposed === next.anonymousId;
     const sent = isSignIn && this.bulk.isHealthy ? this.reporter.drain() : undefined;
-    return this.health.during(this.bulk.load(next, this.recent.of(next.anonymousId), sent).then(() => {}));
+    return this.health.during(this.bulk.load(next, this.recent.of(anonymousIdOf(next)), sent).then(() => {}));
   }
 
   async onClose(): Promise<void> {
@@ -150,7 +150,7 @@ export class FeatureOpsProvider implements Provider {
 
   private async start(context: EvaluationContext, domain?: string): Promise<void> {
     const fields = this.enter(context, domain);
-    const expected = this.recent.of(fields.anonymousId);
+    const expected = this.recent.of(anonymousIdOf(fields));
     if (this.startsFromCache && this.bulk.start(fields, expected)) return;
     const error = await this.bulk.load(fields, expected);
     if (error?.rejected) throw error;
