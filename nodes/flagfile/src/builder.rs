@@ -551,7 +551,7 @@ impl Builder {
         }
 
         self.note_of_logic(
-            "attributes such as v1.2.3 and 1.2 count as versions, but 1.2-rc and 1.2.3.4 never match",
+            "attributes such as v1.2.3 and 1.2 count as versions, but 1.2-rc, 1.02.3 and 1.2.3.4 never match",
         );
         Ok(json!({"sem_ver": [subject, relation(operator)?.replace("==", "="), target]}))
     }

@@ -262,7 +262,7 @@ impl Export<'_> {
                     let logic = or_impossible(self.operator(subject, operator, value, out));
                     let test = self.native(subject, operator, value, out).map_or(logic.clone(), |native| both(native, logic));
                     if operator.starts_with("$v") {
-                        out.note("GrowthBook compares any text as a version. Here 2.1 equals 2.1.0, and 2024.01.15 or 2.1.1 (45) match nothing; send versions such as 2024.1.15");
+                        out.note("GrowthBook compares any text as a version. Here 2.1 equals 2.1.0, and 2.1.1 (45) matches nothing; send versions such as 2.1.1");
                     }
                     let is_order = ["$lt", "$lte", "$gt", "$gte", "$veq", "$vlt", "$vlte", "$vgt", "$vgte"].contains(&operator);
                     if matches!(operator, "$lt" | "$lte" | "$vlt" | "$vlte") {

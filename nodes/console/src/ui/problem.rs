@@ -9,7 +9,7 @@ const UNCONFIRMED: &str = "The cluster did not confirm the change in time, so it
                            Reload the page and check before you try again.";
 
 /// The end of a field's path in the API, and the form field that sets it.
-const FIELDS: [(&str, &str, &str); 18] = [
+const FIELDS: [(&str, &str, &str); 19] = [
     ("display_name", "display_name", "Display name"),
     ("rollout_audience", "rollout_audience", "Only for"),
     ("token.name", "name", "Name"),
@@ -32,6 +32,7 @@ const FIELDS: [(&str, &str, &str); 18] = [
     ("unit_attribute", "unit", "Randomize by"),
     ("body_template", "template", "Body template"),
     ("direction", "direction", "Goal"),
+    ("ideas", "texts", "Variants"),
 ];
 
 /// A rejected form: the field at fault, and a sentence.

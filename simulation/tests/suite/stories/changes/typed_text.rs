@@ -202,6 +202,74 @@ fn spaces_are_no_reason() {
 }
 
 #[test]
+fn spaces_are_no_reason_to_freeze_or_to_keep_a_flag() {
+    with_browser(|ada, browser| {
+        ada.run("flag create pay");
+        let records = || ada.json("audit list")["records"].clone();
+        for (address, button) in [("settings", "freeze"), ("stale/pay", "keep")] {
+            let page = browser.open(address);
+            let before = records();
+            let typed = |reason| [("end", "2099-01-01T00:00"), ("reason", reason)];
+
+            let refused = browser.submit(&page, button, &typed(" \t "));
+            assert_says(refused.body(), "Enter a reason.");
+            assert_eq!(records(), before, "{button}");
+
+            assert_saved(&browser.submit(&page, button, &typed("Winter sale")));
+            assert_ne!(records(), before, "{button}");
+        }
+    });
+}
+
+#[test]
+fn a_file_with_a_rounded_id_erases_and_hashes_nobody() {
+    Story::play(1, |story| {
+        let ada = story.operator().invite("ada", "--role admin");
+        let file = story.file("requests.csv", "user_id\n1001\n4.81516E+12\n");
+        for command in ["erase", "hash"] {
+            let output = ada.attempt(&format!("unit {command} --file {file}"));
+            assert_ne!(output.exit_code, 0, "{command}");
+            assert_says(&output.stderr, "line 3");
+            assert_says(&output.stderr, "rounded");
+            assert_eq!(output.stdout, "");
+        }
+        assert!(!ada.json("audit list").to_string().contains("unit.erase"));
+    });
+}
+
+#[test]
+fn a_typed_price_beyond_the_limits_is_refused_beside_its_field() {
+    with_browser(|ada, browser| {
+        ada.run("metric set order --kind proportion");
+        ada.run("flag create seat --variant current=20");
+        let form = browser.open("new/campaigns?flag=seat");
+        let typed = |only, prices| {
+            [
+                ("only", only),
+                ("texts", prices),
+                ("min_price", "15"),
+                ("max_price", "25"),
+                ("metric", "order"),
+            ]
+        };
+
+        for only in ["", "own"] {
+            for (prices, cause) in [("18\r\n-5", "-5 is below"), ("1799", "1799 is above")] {
+                let refused = browser.submit(&form, "create", &typed(only, prices));
+                assert_says(refused.body(), cause);
+                assert_says(refused.body(), "class=\"invalid\"");
+            }
+        }
+        assert_saved(&browser.submit(&form, "create", &typed("own", "15\r\n25")));
+
+        let page = browser.open("campaigns/seat");
+        let refused = browser.submit(&page, "add", &[("texts", "1799")]);
+        assert_says(refused.body(), "1799 is above");
+        assert_says(refused.body(), "data-reopen");
+    });
+}
+
+#[test]
 fn a_campaigns_limits_bind_the_prices_that_a_person_gives() {
     Story::play(1, |story| {
         let ada = story.operator().invite("ada", "--role admin");
