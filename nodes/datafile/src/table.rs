@@ -295,6 +295,15 @@ impl<'a> Row<'a> {
         id_of(kind, text).map_err(|flaw| self.invalid(column, flaw.as_str()))
     }
 
+    /// Refuses a rounded id, for a command that only groups rows by this cell. The error names the line.
+    #[inline]
+    pub fn check_not_rounded(&self, column: usize) -> Result<(), String> {
+        if id::is_rounded(self.raw(column)) {
+            return Err(self.error(&self.invalid(column, IdFlaw::Rounded.as_str())));
+        }
+        Ok(())
+    }
+
     /// A finite number. Booleans count as 1 and 0.
     #[inline]
     pub fn number(&self, column: usize) -> Result<Option<f64>, String> {

@@ -339,6 +339,7 @@ fn a_typed_file_cannot_pass_a_rounded_double_for_an_id() {
         let rows = Vec::from_iter(table.rows());
         assert_eq!(rows[0].id(0), Ok(Some("1001")));
         assert!(rows[1].id(0).unwrap_err().contains("rounded"));
+        assert!(rows[1].check_not_rounded(0).is_err());
         assert_eq!(rows[1].number(0), Ok(Some(7.656_119_8e16)));
         assert!(rows[2].id(0).unwrap_err().contains("fraction"));
     }

@@ -181,7 +181,7 @@ pub(crate) fn time_text(seconds: i64, nanos: i32, is_utc: bool) -> String {
     }
 }
 
-/// A double of a typed file. One that may have lost digits is written with an exponent, so that it cannot pass for an id.
+/// A double of a typed file. One that may have lost digits is written like `1.2e+17`, so that it cannot pass for an id.
 pub(crate) struct Double(pub f64);
 
 impl std::fmt::Display for Double {
@@ -189,7 +189,7 @@ impl std::fmt::Display for Double {
         if is_lossless(self.0) {
             write!(formatter, "{}", self.0)
         } else {
-            write!(formatter, "{:e}", self.0)
+            formatter.write_str(&format!("{:e}", self.0).replace('e', "e+"))
         }
     }
 }

@@ -182,8 +182,27 @@ fn is_integer(text: &str) -> bool {
     is_digits(text.strip_prefix('-').unwrap_or(text))
 }
 
+/// The text of an event's id in a cell. Only `17.0` is unwrapped, because another text would make a loaded event count again.
+///
+/// # Errors
+/// The cell is a number that a spreadsheet has rounded.
+pub fn of_event(cell: &str) -> Result<&str, IdFlaw> {
+    if is_rounded(cell) {
+        return Err(IdFlaw::Rounded);
+    }
+    let whole = cell.strip_suffix(".0").filter(|whole| is_digits(whole));
+    Ok(whole.unwrap_or(cell))
+}
+
 /// Whether a cell is like `1.23457E+11`, `1,2E+11` or `1e+16`. Without its plus sign, `12e345` may be a hexadecimal id.
-fn is_rounded(cell: &str) -> bool {
+#[inline]
+#[must_use]
+pub fn is_rounded(cell: &str) -> bool {
+    // An analysis asks for every row, so most ids are ruled out by their last bytes.
+    cell.bytes().rev().take(4).any(|byte| byte == b'+') && has_exponent(cell)
+}
+
+fn has_exponent(cell: &str) -> bool {
     let Some((before, exponent)) = cell.rsplit_once('+') else {
         return false;
     };
@@ -235,5 +254,14 @@ mod tests {
     fn the_message_names_the_limit() {
         let limit = ID_BYTES_MAX.to_string();
         assert!(IdFlaw::TooLong.as_str().contains(&limit));
+    }
+
+    #[test]
+    fn an_event_keeps_the_id_that_earlier_loads_gave_it() {
+        for cell in ["-17.0", "=\"007\"", "1.5", &"x".repeat(2_000)] {
+            assert_eq!(of_event(cell), Ok(cell));
+        }
+        assert_eq!(of_event("17.0"), Ok("17"));
+        assert_eq!(of_event("4.2E+14"), Err(IdFlaw::Rounded));
     }
 }

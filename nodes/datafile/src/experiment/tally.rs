@@ -6,7 +6,6 @@ use featureops_analysis::input::{Layout, Missing, Read};
 use featureops_analysis::sample::Named;
 use featureops_analysis::sums::Sums;
 use featureops_decision::analysis::segments::Dimension;
-use featureops_values::{IdFlaw, id};
 
 use super::count::{ARMS_MAX, Counter};
 use super::numeric_columns;
@@ -271,12 +270,8 @@ impl<'a> Tally<'a> {
         if let Some(unit) = self.unit {
             rows.retain(|row| table.row(*row).text(unit).is_some());
             self.without_unit += (count - rows.len()) as u64;
-
-            // A spreadsheet rounds a whole column, which would merge users. So one row of each batch is enough to notice.
-            if let Some(row) = rows.first().map(|row| table.row(*row))
-                && id::in_cell(row.raw(unit)) == Err(IdFlaw::Rounded)
-            {
-                return Err(row.error(&row.invalid(unit, IdFlaw::Rounded.as_str())));
+            for row in &rows {
+                table.row(*row).check_not_rounded(unit)?;
             }
         }
 

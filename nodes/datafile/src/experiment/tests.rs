@@ -220,14 +220,12 @@ fn ids_that_a_spreadsheet_rounded_do_not_merge_users() {
     write(folder.path(), Compression::UNCOMPRESSED);
     let path = folder.path().join("people.csv");
     let text = std::fs::read_to_string(&path).unwrap();
-    let (header, rows) = text.split_once('\n').unwrap();
-    let (_, rest) = rows.split_once(',').unwrap();
-    std::fs::write(&path, format!("{header}\n7.65612E+16,{rest}")).unwrap();
+    std::fs::write(&path, text.replacen("\n5,", "\n7.65612E+16,", 1)).unwrap();
 
     let error = read_file(&path, &layout(true), &Options::default()).unwrap_err();
     let message = format!("{error:?}");
     assert!(
-        message.contains("line 2: column 'user': '7.65612E+16' is a rounded number"),
+        message.contains("line 7: column 'user': '7.65612E+16' is a rounded number"),
         "{message}"
     );
 }

@@ -495,7 +495,7 @@ impl EventColumns {
                 None if self.has_optional_ids => return Ok(String::new()),
                 None => return Err("has no id".to_owned()),
             };
-            parts.push(id::in_cell(cell).map_err(|flaw| row.invalid(*column, flaw.as_str()))?);
+            parts.push(id::of_event(cell).map_err(|flaw| row.invalid(*column, flaw.as_str()))?);
         }
         Ok(parts.join("\t"))
     }

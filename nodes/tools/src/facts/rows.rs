@@ -117,7 +117,7 @@ impl Columns {
         let Some(cell) = self.text(row, "id")? else {
             return Ok(String::new());
         };
-        id::in_cell(&cell)
+        id::of_event(&cell)
             .map(str::to_owned)
             .map_err(|flaw| format!("id {flaw}"))
     }

@@ -303,6 +303,9 @@ impl Users {
         while let Some(row) = table.next_row()? {
             let arm = arm_name(row.raw(layout.treatment));
             let id = layout.user.and_then(|column| row.text(column));
+            if let Some(column) = layout.user.filter(|_| args.user_column.is_some()) {
+                row.check_not_rounded(column)?;
+            }
             let outcome = row
                 .number(layout.outcome)
                 .map_err(|message| row.error(&message))?;
@@ -599,6 +602,24 @@ mod tests {
         assert_eq!(
             ["1.0", "1.5", "NA", "None"].map(arm_name),
             ["1", "1.5", "", "None"]
+        );
+    }
+
+    #[test]
+    fn ids_that_a_spreadsheet_rounded_do_not_merge_users() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "user,arm,paid\n17,a,0\n7.65612E+16,b,1\n").unwrap();
+        let options = "--treatment arm --outcome paid --user-column user".split(' ');
+        let words = ["uplift", file.path().to_str().unwrap()].into_iter();
+        let command = <UpliftArgs as clap::Args>::augment_args(clap::Command::new("uplift"));
+        let matches = command.get_matches_from(words.chain(options));
+        let args = <UpliftArgs as clap::FromArgMatches>::from_arg_matches(&matches).unwrap();
+
+        let (mut table, layout) = open(&args).unwrap();
+        let error = Users::read(&args, &mut table, &layout).err().unwrap();
+        assert!(
+            error.starts_with("line 3: column 'user': '7.65612E+16' is a rounded number"),
+            "{error}"
         );
     }
 }
