@@ -239,15 +239,20 @@ fn units(args: &UnitsArgs) -> Result<Units<'_>, Failure> {
         .transpose()
         .map_err(in_file(path))?;
 
+    let spelling = if args.whole_lines && column.is_none() {
+        Spelling::Unchecked
+    } else {
+        Spelling::Unwrapped
+    };
     let mut skipped = 0;
     Ok(Box::new(std::iter::from_fn(move || {
-        next_unit(&mut table, header, column.unwrap_or(0), &mut skipped)
+        next_unit(&mut table, column, spelling, &mut skipped)
             .map_err(in_file(path))
             .transpose()
     })))
 }
 
-/// The keys of a file with one on each line.
+/// The keys of a list that a flags file names, one on each line. They stay as written, like those in the flags file itself.
 ///
 /// # Errors
 /// Names the file and the line.
@@ -261,20 +266,32 @@ pub fn read_list(path: &std::path::Path) -> Result<Vec<String>, Failure> {
     )
     .map_err(in_file(path))?;
     std::iter::from_fn(|| {
-        next_unit(&mut table, Header::List, 0, &mut 0)
+        next_unit(&mut table, None, Spelling::Kept, &mut 0)
             .map_err(in_file(path))
             .transpose()
     })
     .collect()
 }
 
+/// What becomes of a cell that a spreadsheet or a data frame may have changed.
+#[derive(Clone, Copy)]
+enum Spelling {
+    /// `17.0` is `17`, and a rounded number is an error.
+    Unwrapped,
+    /// `17.0` stays, and a rounded number is an error.
+    Kept,
+    /// Any text is an id.
+    Unchecked,
+}
+
 /// The next unit of a table's column, or of a list, in which `NA` is an ordinary key.
 fn next_unit(
     table: &mut Table,
-    header: Header,
-    column: usize,
+    named_column: Option<usize>,
+    spelling: Spelling,
     skipped: &mut u64,
 ) -> Result<Option<String>, String> {
+    let column = named_column.unwrap_or(0);
     while let Some(row) = table.next_row()? {
         let cell = row.raw(column).trim_ascii();
         if cell.contains('\n') || row.is_nested(column) {
@@ -282,17 +299,17 @@ fn next_unit(
                 row.error("holds several values; write one user per row and check the quotes")
             );
         }
-        if cell.is_empty() || (header == Header::Present && row.text(column).is_none()) {
+        if cell.is_empty() || (named_column.is_some() && row.text(column).is_none()) {
             *skipped += 1;
             continue;
         }
 
-        let unit = if header == Header::WholeLines {
-            UnitId::of_text(cell)
+        let unit = match spelling {
+            Spelling::Unwrapped => row.raw_id(column).map(str::trim_ascii),
+            Spelling::Kept => row.raw_id(column).map(|_| cell),
+            Spelling::Unchecked => UnitId::of_text(cell)
                 .map(|_| cell)
-                .map_err(|flaw| flaw.to_string())
-        } else {
-            row.raw_id(column).map(str::trim_ascii)
+                .map_err(|flaw| flaw.to_string()),
         };
         return unit
             .map(|unit| Some(unit.to_owned()))
@@ -323,10 +340,12 @@ mod tests {
             },
         )?;
         let column = table.find("unit");
-        std::iter::from_fn(|| {
-            next_unit(&mut table, header, column.unwrap_or(0), &mut 0).transpose()
-        })
-        .collect()
+        let spelling = if header == Header::WholeLines {
+            Spelling::Unchecked
+        } else {
+            Spelling::Unwrapped
+        };
+        std::iter::from_fn(|| next_unit(&mut table, column, spelling, &mut 0).transpose()).collect()
     }
 
     #[test]
@@ -343,7 +362,7 @@ mod tests {
         );
 
         assert_eq!(list("idp|1\nidp|2\n").unwrap(), ["idp|1", "idp|2"]);
-        assert_eq!(list("17.0\nNA\n").unwrap(), ["17", "NA"]);
+        assert_eq!(list("17.0\nNA\n-3.0\n").unwrap(), ["17", "NA", "-3"]);
         assert_eq!(read("17.0\n", Header::WholeLines).unwrap(), ["17.0"]);
         let too_long = list(&format!("ada\n{}\n", "x".repeat(2_000))).unwrap_err();
         assert!(too_long.starts_with("line 2: ") && too_long.contains("more than 1024 bytes"));

@@ -125,7 +125,11 @@ fn every_reader_finds_the_same_user() {
             let file = format!("ada\r\n{}\r\n", quoted(cell));
             let users = segment_units::read_list(saved(&file).path());
             let user = users.map(|users| json!(users[1]));
-            check(&row, &file, user.map_err(|failure| failure.message));
+
+            // A flags file is applied again and again, so another reading would change who is on its list.
+            let mut as_written = row.clone();
+            as_written["reads"] = json!(cell);
+            check(&as_written, &file, user.map_err(|failure| failure.message));
         }
     }
     assert_eq!(checked, 54);
