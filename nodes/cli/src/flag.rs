@@ -30,7 +30,7 @@ use featureops_text::internal::everywhere::Edit;
 use featureops_text::internal::serving;
 use featureops_text::rule::describe_rule_in_percent;
 use featureops_text::span::{moment_text, span_text};
-use featureops_values::context::{of_cell, put_attribute};
+use featureops_values::context::{of_typed, put_attribute};
 use featureops_values::json;
 
 use self::everywhere::{EverywhereArgs, Run};
@@ -575,7 +575,7 @@ impl ContextArgs {
 
         for text in &self.attributes {
             let (name, value) = split_pair("--attribute", text, "NAME=VALUE, e.g. country=DE")?;
-            put_attribute(&mut fields, name, of_cell(value));
+            put_attribute(&mut fields, name, of_typed(value));
         }
 
         if let Some(unit) = &self.unit {

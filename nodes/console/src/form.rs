@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use featureops_proto::v1::ChangeRequest;
 use featureops_text::conflict::{self, Sides};
-use featureops_values::context::{of_cell, of_fields, put_attribute};
+use featureops_values::context::{of_fields, of_typed, put_attribute};
 use featureops_values::json;
 use maud::{Html, html};
 use prost_types::{Struct, Timestamp};
@@ -178,7 +178,7 @@ impl Form {
                     .filter_map(|line| line.split_once('=').or_else(|| line.split_once(':')));
                 let mut fields = serde_json::Map::new();
                 for (name, value) in pairs {
-                    put_attribute(&mut fields, name.trim(), of_cell(value.trim()));
+                    put_attribute(&mut fields, name.trim(), of_typed(value.trim()));
                 }
                 fields
             }

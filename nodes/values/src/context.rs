@@ -33,10 +33,15 @@ fn keep_long_ids(name: &str, json: &mut Value) {
     }
 }
 
-/// The value of text that has no declared type, such as a cell of a CSV file or the value in `-a age=18`.
+/// The value that a person typed, as in `-a age=18`.
 ///
-/// JSON is what it says, with each long id as text, and `true` and `false` may have any letter case. All else is text: `007`,
-/// `1.2.3`, the country `NO`, and a spreadsheet's `="12"`.
+/// JSON is what it says, with each long id as text. All else is text, such as `007`, `1.2.3` or the country `NO`.
+#[must_use]
+pub fn of_typed(text: &str) -> Value {
+    serde_json::from_slice(&quote_long_ids(text.as_bytes())).unwrap_or_else(|_| text.into())
+}
+
+/// The value of a cell of a CSV file, as [`of_typed`] reads it. A spreadsheet's `TRUE` is a boolean, and its `="12"` is text.
 #[must_use]
 pub fn of_cell(cell: &str) -> Value {
     if let Some(text) = protected_text(cell) {
@@ -45,7 +50,7 @@ pub fn of_cell(cell: &str) -> Value {
     if let Ok(boolean) = cell.to_ascii_lowercase().parse::<bool>() {
         return boolean.into();
     }
-    serde_json::from_slice(&quote_long_ids(cell.as_bytes())).unwrap_or_else(|_| cell.into())
+    of_typed(cell)
 }
 
 /// Adds an attribute to a context. As in a rule, a dot in its name descends into an object.
@@ -82,6 +87,7 @@ mod tests {
         ] {
             assert_eq!(of_cell(cell), value, "{cell}");
         }
+        assert_eq!(of_typed("False"), json!("False"));
     }
 
     #[test]
