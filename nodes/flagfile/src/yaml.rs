@@ -30,10 +30,9 @@ pub(crate) fn documents(text: &str, zeros: LeadingZeros) -> Result<(Vec<Value>, 
         parser.set_input(ended.as_bytes());
         let anchors = BTreeMap::new();
         let notes = Vec::new();
-        let length = text.len() as u64;
         let mut reader = Reader {
             parser,
-            length,
+            text,
             zeros,
             anchors,
             copied: 0,
@@ -96,10 +95,30 @@ pub fn line_of(text: &str, path: &[&str]) -> Option<u64> {
     found.map(|(_, line)| line)
 }
 
+/// The cause of a syntax error in pasted text, which the parser's message would not name.
+fn unseen_cause(text: &str, at: Mark) -> Option<String> {
+    // After a key without a real space, the parser fails only on the next line.
+    let lines = text.lines().zip(0_u64..);
+    let mut near = lines.filter(|(_, index)| (*index..=*index + 1).contains(&at.line));
+    near.find_map(|(line, index)| {
+        let is_failing = index == at.line;
+        let cause = if is_failing && line.trim_start_matches(' ').starts_with('\t') {
+            "is indented with a tab; use spaces"
+        } else if is_failing && line.starts_with("```") {
+            "is the fence of a Markdown code block; remove it"
+        } else if line.contains(":\u{a0}") {
+            "has a no-break space after a colon; type an ordinary space"
+        } else {
+            return None;
+        };
+        Some(format!("line {} {cause}", index + 1))
+    })
+}
+
 struct Reader<'t> {
     parser: Parser<&'t [u8]>,
-    /// Bytes of the text before a final line break was added.
-    length: u64,
+    /// The text before a final line break was added.
+    text: &'t str,
     zeros: LeadingZeros,
     anchors: BTreeMap<String, Value>,
     copied: usize,
@@ -108,9 +127,15 @@ struct Reader<'t> {
 
 impl Reader<'_> {
     fn event(&mut self) -> Result<Event> {
-        self.parser
-            .parse()
-            .map_err(|error| format!("not readable as YAML: {error}"))
+        self.parser.parse().map_err(|error| {
+            let cause = error
+                .problem_mark()
+                .and_then(|at| unseen_cause(self.text, at));
+            format!(
+                "not readable as YAML: {}",
+                cause.unwrap_or_else(|| error.to_string())
+            )
+        })
     }
 
     fn value(&mut self, event: Event, depth: usize) -> Result<Value> {
@@ -131,7 +156,7 @@ impl Reader<'_> {
                 style,
                 ..
             } => {
-                if event.end_mark.index > self.length && value.ends_with('\n') {
+                if event.end_mark.index > self.text.len() as u64 && value.ends_with('\n') {
                     value.pop();
                 }
                 let typed = match tag
@@ -321,4 +346,25 @@ fn check_depth(depth: usize, at: Mark) -> Result<()> {
         ));
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_syntax_error_names_what_pasting_left_in_the_text() {
+        for (text, cause) in [
+            ("flags:\n\tcart: {}\n", "line 2 is indented with a tab"),
+            ("```yaml\nflags: {}\n```\n", "line 1 is the fence"),
+            (
+                "cart:\n  owner:\u{a0}web\n  safeVariant: 'off'\n",
+                "line 2 has a no-break space",
+            ),
+            ("flags: a: b\n", "mapping values are not allowed"),
+        ] {
+            let error = documents(text, LeadingZeros::Text).err().unwrap();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
 }

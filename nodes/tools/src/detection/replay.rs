@@ -210,6 +210,13 @@ impl Recording {
             parts,
         );
 
+        if minutes.values().all(|minute| minute.cells.is_empty()) {
+            return Err(
+                "has no usable row; each needs n above 0, and a sum_squares of at least sum^2/n"
+                    .to_owned(),
+            );
+        }
+
         let control = arms.require("variant", &args.control)?;
         check_directions(&metrics, args)?;
         if !(2..=MAX_ARMS).contains(&arms.0.len()) {
@@ -555,4 +562,28 @@ pub fn run(output: Option<Output>, args: &ReplayArgs) -> Result<(), Failure> {
             );
         },
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::FromArgMatches as _;
+
+    use super::*;
+
+    #[test]
+    fn a_file_without_a_usable_row_is_not_reported_as_healthy() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let rows = "0;off;spend;1.200;2.400,7;7.202,0\n0;on;spend;1.200;1.405,5;4.216,5\n";
+        std::fs::write(&file, format!("{}\n{rows}", COLUMNS.join(";"))).unwrap();
+        let read = |options: &str| {
+            let words = ["replay", file.path().to_str().unwrap()].into_iter();
+            let command = ReplayArgs::augment_args(clap::Command::new("replay"));
+            let matches = command.get_matches_from(words.chain(options.split(' ')));
+            Recording::read(&ReplayArgs::from_arg_matches(&matches).unwrap()).err()
+        };
+
+        let error = read("--control off --higher spend").unwrap();
+        assert!(error.contains("no usable row"), "{error}");
+        assert_eq!(read("--control off --higher spend --decimal-comma"), None);
+    }
 }
