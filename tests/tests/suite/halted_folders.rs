@@ -93,7 +93,7 @@ fn assert_takes_writes(site: &Site, flag: &str) {
 
     let error = site.ask(&create).unwrap_err();
     assert!(
-        error.contains("metadata") && error.contains("nested too deeply"),
+        error.contains("metadata") && error.contains("more than 30 levels"),
         "{error}"
     );
 
