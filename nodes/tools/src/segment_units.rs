@@ -239,7 +239,7 @@ fn units(args: &UnitsArgs) -> Result<Units<'_>, Failure> {
         .transpose()
         .map_err(in_file(path))?;
 
-    let spelling = if args.whole_lines && column.is_none() {
+    let spelling = if args.whole_lines {
         Spelling::Unchecked
     } else {
         Spelling::Unwrapped
