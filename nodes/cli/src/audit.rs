@@ -243,12 +243,16 @@ async fn verify(session: &Session) -> Result<(), Failure> {
     ))
 }
 
+/// A record from before level 11 may name every flag.
+const MAX_RECORD_BYTES: usize = 16 << 20;
+
 async fn records_from(
     session: &Session,
     from: u64,
 ) -> Result<tonic::Streaming<v1::AuditRecord>, Failure> {
     let call = |channel, request| async move {
         AdministrationServiceClient::new(channel)
+            .max_decoding_message_size(MAX_RECORD_BYTES)
             .tail_audit(request)
             .await
     };

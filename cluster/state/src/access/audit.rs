@@ -16,6 +16,12 @@ pub const MAX_RECORDS: usize = 100_000;
 /// Bounds the keys of flags over all records, of which an import has many.
 const MAX_FLAG_KEYS: usize = 2_000_000;
 
+/// With [`MAX_CHANGES_BYTES`], this keeps a record well within the 4 MiB that a gRPC client accepts by default.
+const MAX_FLAGS_BYTES: usize = 512 << 10;
+const MAX_CHANGES_BYTES: usize = 1 << 20;
+/// The tag and the length that Protobuf puts before a key.
+const KEY_PREFIX_BYTES: usize = 3;
+
 /// The kept records and the head.
 #[derive(Debug, Clone, Default)]
 pub struct Audit {
@@ -41,7 +47,12 @@ impl Audit {
         self.last += 1;
         record.number = self.last;
         record.previous_hash = self.head.clone();
-        record.hash = hash_of(&record);
+
+        record.hash.clear();
+        let facts = record.facts.take();
+        record.hash = hash_of_covered(&record);
+        record.facts = facts;
+
         self.head.clone_from(&record.hash);
         self.flag_keys += flag_keys(&record);
         while (self.kept.len() >= MAX_RECORDS || self.flag_keys > MAX_FLAG_KEYS)
@@ -53,7 +64,7 @@ impl Audit {
         self.last
     }
 
-    /// Puts an entry's changes into the facts of one of its records. The next [`Self::append`] makes room for them.
+    /// Puts an entry's changes into the facts of one of its records, if they fit. The next [`Self::append`] makes room for them.
     pub(crate) fn set_changes(&mut self, number: u64, changes: Vec<FlagChange>) {
         let index = self.kept.partition_point(|record| record.number < number);
         let Some(record) = self.kept.get_mut(index).map(Arc::make_mut) else {
@@ -62,7 +73,11 @@ impl Audit {
 
         self.flag_keys -= flag_keys(record);
         if let Some(facts) = &mut record.facts {
-            facts.changes = changes;
+            let bytes: usize = changes.iter().map(FlagChange::encoded_len).sum();
+            facts.changes_left_out = bytes > MAX_CHANGES_BYTES;
+            if !facts.changes_left_out {
+                facts.changes = changes;
+            }
         }
         self.flag_keys += flag_keys(record);
     }
@@ -180,6 +195,16 @@ impl Audit {
     }
 }
 
+/// Takes as many of the first keys as fit into one record. `None` if all of them fit.
+pub(crate) fn take_full_record(flags: &mut Vec<String>) -> Option<Vec<String>> {
+    let mut bytes = 0;
+    let first_beyond = flags.iter().position(|flag| {
+        bytes += KEY_PREFIX_BYTES + flag.len();
+        bytes > MAX_FLAGS_BYTES
+    })?;
+    Some(flags.drain(..first_beyond).collect())
+}
+
 /// What a record counts toward [`MAX_FLAG_KEYS`].
 fn flag_keys(record: &AuditRecord) -> usize {
     let changes = record.facts.iter().flat_map(|facts| &facts.changes);
@@ -191,14 +216,18 @@ fn flag_keys(record: &AuditRecord) -> usize {
 /// SHA-256 of the previous record's hash and of the record without its own and without its facts.
 #[must_use]
 pub fn hash_of(record: &AuditRecord) -> Vec<u8> {
-    let unhashed = AuditRecord {
+    hash_of_covered(&AuditRecord {
         hash: Vec::new(),
         facts: None,
         ..record.clone()
-    };
+    })
+}
+
+/// The hash of a record that has only the fields which the hash covers.
+fn hash_of_covered(covered: &AuditRecord) -> Vec<u8> {
     Sha256::new()
-        .chain_update(&record.previous_hash)
-        .chain_update(unhashed.encode_to_vec())
+        .chain_update(&covered.previous_hash)
+        .chain_update(covered.encode_to_vec())
         .finalize()
         .to_vec()
 }

@@ -1,15 +1,25 @@
 //! What a command's audit record says in fields, so that no program reads its detail.
 
-use featureops_proto::internal::audit::kept_reason;
+use featureops_proto::internal::audit::{AuditAction, kept_reason};
 use featureops_proto::log::entry::Command as C;
-use featureops_proto::log::{Done, SetLayerShare};
+use featureops_proto::log::{Done, FlagRecord, SetLayerShare};
 use featureops_proto::v1::AuditFacts;
 
-use super::audited::MAX_DETAIL_CHARS;
+use super::audited::{Act, MAX_DETAIL_CHARS, first_chars};
 use super::described;
 use crate::State;
 use crate::access::changes::part;
+use crate::access::oversight::default_levels;
 use crate::effect::Effect;
+use crate::state::{Before, key};
+
+const SETTING_AUTONOMY: [AuditAction; 5] = [
+    AuditAction::CampaignResume,
+    AuditAction::ExperimentStart,
+    AuditAction::FlagDemote,
+    AuditAction::FlagRestoreAutonomy,
+    AuditAction::FlagSetAutonomy,
+];
 
 impl State {
     /// The facts that are known before a command applies.
@@ -62,6 +72,29 @@ impl State {
         }
     }
 
+    /// Adds the flag's levels, if an accepted action can change them.
+    pub(super) fn add_autonomy(&self, act: &Act, facts: &mut AuditFacts) {
+        let mut actions = SETTING_AUTONOMY.into_iter();
+        if !actions.any(|action| action.as_str() == act.action) {
+            return;
+        }
+        let flags = self.flags_of_resource(&act.resource).unwrap_or_default();
+        let Some(flag) = flags.first() else {
+            return;
+        };
+
+        let id = key(part(&act.resource, 1), flag);
+        let present = self.flag_record(&id.0, &id.1);
+        let earlier = self.before.iter().find_map(|before| match before {
+            Before::Flag(changed, record) if *changed == id => Some(record.as_ref()),
+            _ => None,
+        });
+
+        let levels = |record: &FlagRecord| record.autonomy.unwrap_or_else(default_levels);
+        facts.autonomy_before = earlier.or(present).map(levels);
+        facts.autonomy = present.map(levels);
+    }
+
     fn add_decision(&self, done: &Done, effects: &[Effect], facts: &mut AuditFacts) {
         // A repeated submission gets the first reply again, and changes no decision.
         let is_changed = effects.iter().any(
@@ -83,7 +116,7 @@ impl State {
             facts.request_reason = kept_reason(&request.reason);
 
             let summary = request.review.unwrap_or_default().summary;
-            facts.request_summary = summary.chars().take(MAX_DETAIL_CHARS).collect();
+            facts.request_summary = first_chars(summary, MAX_DETAIL_CHARS);
         }
     }
 }

@@ -1,5 +1,6 @@
 //! Writes the audit log's records.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use featureops_proto::internal::audit::{AuditAction, MAX_REASON_CHARS, detail, kept_reason};
@@ -18,6 +19,7 @@ use prost::Message as _;
 
 use super::{Context, Outcome, described, not_permitted};
 use crate::State;
+use crate::access::audit::take_full_record;
 use crate::access::changes::part;
 use crate::access::teams::LEVEL;
 use crate::effect::Effect;
@@ -42,6 +44,14 @@ pub(super) fn words_of(entry: &[u8]) -> Words {
     Words::decode(entry).unwrap_or_default()
 }
 
+pub(super) fn first_chars(mut text: String, count: usize) -> String {
+    if let Some((end, _)) = text.char_indices().nth(count) {
+        text.truncate(end);
+    }
+    text.shrink_to_fit();
+    text
+}
+
 /// What a record says of flags, besides those of its resource.
 #[derive(Default)]
 pub(super) struct About {
@@ -52,10 +62,24 @@ pub(super) struct About {
     pub facts: AuditFacts,
 }
 
+impl About {
+    /// For an action that the resource with this name has brought about.
+    pub fn caused_by(source: &str) -> Self {
+        let facts = AuditFacts {
+            source: source.to_owned(),
+            ..AuditFacts::default()
+        };
+        Self {
+            facts,
+            ..Self::default()
+        }
+    }
+}
+
 /// What was done, and to which resource.
 pub(super) struct Act {
-    action: String,
-    resource: String,
+    pub action: String,
+    pub resource: String,
 }
 
 impl Act {
@@ -137,30 +161,57 @@ impl State {
             self.explain_own_versions(ctx, &act, &about.flags, &detail);
         }
 
-        let facts = AuditFacts {
-            reason: about.reason,
-            ..about.facts
-        };
-        let has_facts = refused.is_empty() && !self.is_below_current_level();
-        let number = self.audit.append(AuditRecord {
+        let facts = (refused.is_empty() && !self.is_below_current_level()).then(|| {
+            let mut facts = Box::new(about.facts);
+            facts.reason = about.reason;
+            self.add_autonomy(&act, &mut facts);
+            facts
+        });
+
+        // A refused command may name anything.
+        let named = about.flags.into_iter();
+        let flags = named
+            .filter(|flag| featureops_proto::check_id(flag).is_ok())
+            .collect();
+
+        let record = AuditRecord {
             position: ctx.position,
             time: Some(timestamp(ctx.now_ms)),
             principal: Some(ctx.principal.clone()),
             action: act.action,
             resource: act.resource,
-            detail: detail.chars().take(MAX_DETAIL_CHARS).collect(),
+            detail: first_chars(detail, MAX_DETAIL_CHARS),
             refused,
-            // A refused command may name anything.
-            flags: about
-                .flags
-                .into_iter()
-                .filter(|flag| featureops_proto::check_id(flag).is_ok())
-                .collect(),
-            title: about.title.chars().take(MAX_TITLE_CHARS).collect(),
-            facts: has_facts.then(|| Box::new(facts)),
+            title: first_chars(about.title, MAX_TITLE_CHARS),
+            facts,
             ..AuditRecord::default()
-        });
+        };
+        self.append_with_flags(record, flags, effects);
+    }
 
+    /// Flags that do not fit into the record go into copies of it, which come first.
+    fn append_with_flags(
+        &mut self,
+        record: AuditRecord,
+        mut flags: Vec<String>,
+        effects: &mut Vec<Effect>,
+    ) {
+        while !self.is_below_current_level()
+            && let Some(first) = take_full_record(&mut flags)
+        {
+            let mut copy = record.clone();
+            copy.flags = first;
+
+            // A request or a decision reaches its state once, so only the last record has that.
+            if let Some(facts) = &mut copy.facts {
+                facts.decision.clear();
+                facts.request_state.clear();
+            }
+            let number = self.audit.append(copy);
+            effects.push(Effect::AuditAppended { number });
+        }
+
+        let number = self.audit.append(AuditRecord { flags, ..record });
         effects.push(Effect::AuditAppended { number });
     }
 
@@ -362,16 +413,16 @@ impl State {
         }
         self.tell_settings(ctx, command, &about.reason, effects);
 
-        let (_, own_resource) = described(command);
+        let own_resource = LazyCell::new(|| described(command).1);
         for (resource, (action, outcome)) in self.side_effects() {
-            if resource == own_resource || self.audit.names(ctx.position, &resource) {
+            if resource == *own_resource || self.audit.names(ctx.position, &resource) {
                 continue;
             }
             let side_effect = About {
                 reason: about.reason.clone(),
-                ..About::default()
+                ..About::caused_by(&own_resource)
             };
-            let detail = format!("{outcome}, together with {own_resource}");
+            let detail = format!("{outcome}, together with {}", *own_resource);
             let act = Act::new(action, resource);
             self.record_about(ctx, act, side_effect, detail, String::new(), effects);
         }
@@ -390,8 +441,12 @@ impl State {
             return;
         }
 
-        let edited = self.flags_with_new_versions();
         let using = self.flags_using_changed_settings();
+        if using.is_empty() {
+            return;
+        }
+
+        let edited = self.flags_with_new_versions();
         let mut by_environment = BTreeMap::<String, BTreeSet<String>>::new();
         for (environment, flag) in using.difference(&edited).cloned() {
             by_environment.entry(environment).or_default().insert(flag);

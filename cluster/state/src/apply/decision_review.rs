@@ -7,6 +7,7 @@ use featureops_proto::v1::experiment::State as Phase;
 use featureops_proto::v1::{AutonomyLevel, Decision, Principal, principal};
 use featureops_proto::{Collection, ErrorCode};
 
+use super::audited::{About, Act};
 use super::{
     Context, Outcome, flag_name, invalid, not_found, not_permitted, refuse, tripped, wrong_state,
 };
@@ -232,10 +233,10 @@ impl State {
             decision.name
         );
 
-        self.record(
+        self.record_about(
             &ctx,
-            AuditAction::FlagDemote,
-            flag_name(flag),
+            Act::new(AuditAction::FlagDemote, flag_name(flag)),
+            About::caused_by(&decision.name),
             detail,
             String::new(),
             effects,

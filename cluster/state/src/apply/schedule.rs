@@ -528,7 +528,7 @@ impl State {
 
                 let about = About {
                     title,
-                    ..About::default()
+                    ..About::caused_by(&c.name)
                 };
 
                 self.record_about(

@@ -23,10 +23,13 @@ impl State {
         let Some(history) = self.flag_history(environment, flag) else {
             return false;
         };
-        let before = history
+        let mut versions = history
             .newest_first()
-            .skip_while(|earlier| earlier.position >= position)
-            .find_map(|earlier| earlier.definition);
+            .skip_while(|later| later.position > position)
+            .peekable();
+        let next_made = || versions.next_if(|version| version.position == position);
+        let made: Vec<_> = std::iter::from_fn(next_made).collect();
+        let before = versions.find_map(|earlier| earlier.definition);
 
         let moves_nobody = |version: &FlagVersionRecord| match (&before, &version.definition) {
             (Some(before), Some(after)) => before != after && serving(before) == serving(after),
@@ -41,10 +44,7 @@ impl State {
                 )
             ),
         };
-        history
-            .newest_first()
-            .take_while(|version| version.position >= position)
-            .any(|version| version.position == position && !moves_nobody(&version))
+        !made.iter().all(moves_nobody)
     }
 
     /// The flags that the command in hand reaches through their segments or their environment's settings.

@@ -259,6 +259,7 @@ impl State {
             {
                 // The changes of a large import would not fit into one Kafka message.
                 if let Some(facts) = &mut record.facts {
+                    facts.changes_left_out |= !facts.changes.is_empty();
                     facts.changes.clear();
                 }
                 self.queue(

@@ -302,6 +302,12 @@ impl State {
         self.audit.newest(before, limit)
     }
 
+    /// The number of the newest audit record; 0 before the first.
+    #[must_use]
+    pub fn last_audit_number(&self) -> u64 {
+        self.audit.last()
+    }
+
     /// Audit records from a number on, oldest first.
     #[must_use]
     pub fn audit_from(&self, from: u64, limit: usize) -> Vec<AuditRecord> {

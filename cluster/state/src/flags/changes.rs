@@ -8,36 +8,25 @@ use featureops_proto::internal::audit::{
 };
 use featureops_proto::internal::words::ChangeKind;
 use featureops_proto::v1::flag_change::{Cause, Changed};
-use featureops_proto::v1::{AuditRecord, FlagChange, Guard, Principal};
+use featureops_proto::v1::{AuditRecord, FlagChange, Guard};
 use prost::Message as _;
 
+use super::VersionHead;
 use crate::State;
 use crate::state::{Key, key};
 use crate::store::Resource as _;
-
-/// Part of a `FlagVersionRecord`. It leaves out the definition, which is slow to decode.
-#[derive(prost::Message)]
-struct Version {
-    #[prost(uint64, tag = "1")]
-    number: u64,
-    #[prost(string, tag = "2")]
-    change: String,
-    #[prost(message, optional, tag = "3")]
-    principal: Option<Principal>,
-    #[prost(string, tag = "6")]
-    decision: String,
-    #[prost(string, tag = "7")]
-    schedule: String,
-    #[prost(string, tag = "8")]
-    description: String,
-    #[prost(uint64, tag = "10")]
-    position: u64,
-}
 
 /// An edit of something that flags use.
 #[derive(Clone, Copy)]
 struct Edit<'a> {
     cause: Cause,
+    record: &'a AuditRecord,
+}
+
+/// A flag that a record names.
+#[derive(Clone, Copy)]
+struct Mention<'a> {
+    flag: &'a str,
     record: &'a AuditRecord,
 }
 
@@ -48,7 +37,7 @@ struct Found {
     changed: Changed,
 }
 
-impl Version {
+impl VersionHead {
     fn into_found(self, flag: &str, record: &AuditRecord) -> Found {
         let change = FlagChange {
             cause: Cause::Version.into(),
@@ -122,12 +111,13 @@ impl<'a> Edit<'a> {
 impl State {
     /// What one log entry did to an environment's flags. `entry` has its accepted records in that environment, oldest first.
     ///
-    /// Records from before level 11 store no changes. Theirs are computed, as far as the flags' histories still show them.
+    /// Records from before level 11 store no changes, and neither do those of the largest writes. Theirs are computed, as far
+    /// as the flags' histories still show them.
     #[must_use]
     pub fn changes_of_entry(&self, environment: &str, entry: &[&AuditRecord]) -> Vec<FlagChange> {
         match entry.last().and_then(|last| last.facts.as_deref()) {
-            Some(facts) => facts.changes.clone(),
-            None => self.compute_changes(environment, entry),
+            Some(facts) if !facts.changes_left_out => facts.changes.clone(),
+            _ => self.compute_changes(environment, entry),
         }
     }
 
@@ -138,17 +128,17 @@ impl State {
             return;
         }
 
-        let mut by_environment = BTreeMap::<&str, Vec<&AuditRecord>>::new();
-        for record in records().filter(|record| record.refused.is_empty()) {
-            if let Some(environment) = environment_of_record(record) {
-                by_environment.entry(environment).or_default().push(record);
-            }
-        }
+        let mut accepted = Vec::from_iter(records().filter(|record| record.refused.is_empty()));
+        accepted.sort_by_key(|&record| environment_of_record(record));
 
         let mut by_record = Vec::new();
-        for (environment, entry) in by_environment {
-            if let Some(last) = entry.last() {
-                by_record.push((last.number, self.compute_changes(environment, &entry)));
+        for entry in
+            accepted.chunk_by(|one, next| environment_of_record(one) == environment_of_record(next))
+        {
+            if let Some(last) = entry.last()
+                && let Some(environment) = environment_of_record(last)
+            {
+                by_record.push((last.number, self.compute_changes(environment, entry)));
             }
         }
 
@@ -163,59 +153,54 @@ impl State {
         };
 
         let mut found = self.causes(environment, entry);
-        for (dependent, flag) in self.reached_dependents(environment, last.position, &found) {
-            if let Some(prerequisite) = found.get_mut(flag) {
+        for (dependent, index) in self.reached_dependents(environment, last.position, &found) {
+            if let Some(prerequisite) = found.get_mut(index) {
                 prerequisite.changed.dependents.push(dependent);
             }
         }
-
-        // An import changes many flags alike, which then share their author and reason.
-        let mut alike = BTreeMap::<Vec<u8>, FlagChange>::new();
-        for Found { change, changed } in found.into_values() {
-            let shared = alike.entry(change.encode_to_vec()).or_insert(change);
-            shared.flags.push(changed);
-        }
-        alike.into_values().collect()
+        grouped(found)
     }
 
-    /// The flags that an entry has changed. Its records name them all, among others that it only concerns.
-    fn causes<'a>(&self, environment: &str, entry: &[&'a AuditRecord]) -> BTreeMap<&'a str, Found> {
-        let mut last_records = BTreeMap::<&str, &AuditRecord>::new();
-        let mut edits = BTreeMap::<&str, Edit<'_>>::new();
+    /// The flags that an entry has changed, by key. Its records name them all, among others that it only concerns.
+    fn causes(&self, environment: &str, entry: &[&AuditRecord]) -> Vec<Found> {
+        let mut mentions = Vec::new();
         for &record in entry {
-            let edit = Edit::of(record);
-            for flag in record.flags.iter().map(String::as_str) {
-                last_records.insert(flag, record);
-                if let Some(edit) = edit
-                    && edits
-                        .get(flag)
-                        .is_none_or(|earlier| edit.replaces(*earlier))
-                {
-                    edits.insert(flag, edit);
-                }
-            }
+            mentions.extend(record.flags.iter().map(|flag| Mention { flag, record }));
         }
+        mentions.sort_by_key(|mention| mention.flag);
 
         let request_reason = LazyCell::new(|| self.request_reason(entry).unwrap_or_default());
-        let mut found = BTreeMap::new();
-        for (flag, record) in last_records {
+        let of_flag = |mentions: &[Mention<'_>]| {
+            let Mention { flag, record } = *mentions.last()?;
             if let Some(version) = self.version_made(&key(environment, flag), record.position) {
-                found.insert(flag, version.into_found(flag, record));
-            } else if let Some(edit) = edits.get(flag) {
-                found.insert(flag, edit.into_found(flag, &request_reason));
+                return Some(version.into_found(flag, record));
             }
-        }
-        found
+
+            let edit = mentions
+                .iter()
+                .filter_map(|mention| Edit::of(mention.record))
+                .reduce(|kept, later| if later.replaces(kept) { later } else { kept })?;
+            Some(edit.into_found(flag, &request_reason))
+        };
+
+        let by_flag = mentions.chunk_by(|one, next| one.flag == next.flag);
+        by_flag.filter_map(of_flag).collect()
     }
 
     /// The last version that an entry made. One that sets autonomy counts only if there is no other.
-    fn version_made(&self, flag: &Key, position: u64) -> Option<Version> {
+    fn version_made(&self, flag: &Key, position: u64) -> Option<VersionHead> {
         let newest_first = self.histories.get(flag)?.versions.iter().rev();
-        newest_first
-            .filter_map(|bytes| Version::decode(bytes.as_ref()).ok())
+        let mut made = newest_first
+            .filter_map(|bytes| VersionHead::decode(bytes.as_ref()).ok())
             .skip_while(|version| version.position > position)
-            .take_while(|version| version.position == position)
-            .min_by_key(|version| version.change == ChangeKind::SetAutonomy)
+            .take_while(|version| version.position == position);
+
+        let last = made.next()?;
+        if last.change != ChangeKind::SetAutonomy {
+            return Some(last);
+        }
+        made.find(|version| version.change != ChangeKind::SetAutonomy)
+            .or(Some(last))
     }
 
     /// The reason of the change request that an entry has applied.
@@ -227,17 +212,23 @@ impl State {
         Some(kept_reason(&self.stored_request(&last.resource)?.reason))
     }
 
-    /// The flags that an entry changes only through a prerequisite, each with that prerequisite.
-    fn reached_dependents<'a>(
+    /// The flags that an entry changes only through a prerequisite, each with the index of that prerequisite in `found`.
+    fn reached_dependents(
         &self,
         environment: &str,
         position: u64,
-        found: &BTreeMap<&'a str, Found>,
-    ) -> BTreeMap<String, &'a str> {
+        found: &[Found],
+    ) -> BTreeMap<String, usize> {
+        let is_found = |flag: &String| {
+            let index = found.binary_search_by(|other| other.changed.flag.cmp(flag));
+            index.is_ok()
+        };
+
         let mut dependents = BTreeMap::new();
-        for (&flag, prerequisite) in found {
+        for (index, prerequisite) in found.iter().enumerate() {
+            let flag = &prerequisite.changed.flag;
             let mut resting = self.resting_on(environment, flag);
-            resting.retain(|dependent| !found.contains_key(dependent.as_str()));
+            resting.retain(|dependent| !is_found(dependent));
             if resting.is_empty() {
                 continue;
             }
@@ -248,9 +239,26 @@ impl State {
                 Cause::Guardrails | Cause::Metric | Cause::Unspecified => false,
             };
             if moves_users {
-                dependents.extend(resting.into_iter().map(|dependent| (dependent, flag)));
+                dependents.extend(resting.into_iter().map(|dependent| (dependent, index)));
             }
         }
         dependents
     }
+}
+
+/// An import changes many flags alike, which then share their author and reason.
+fn grouped(mut found: Vec<Found>) -> Vec<FlagChange> {
+    found.sort_by_cached_key(|one| one.change.encode_to_vec());
+
+    // The audit log keeps these lists, so the usual ones of one item get no spare room.
+    let mut changes: Vec<FlagChange> = Vec::with_capacity(found.len().min(1));
+    let mut found = found.into_iter().peekable();
+    while let Some(Found { change, changed }) = found.next() {
+        let mut flags = vec![changed];
+        while let Some(alike) = found.next_if(|next| next.change == change) {
+            flags.push(alike.changed);
+        }
+        changes.push(FlagChange { flags, ..change });
+    }
+    changes
 }

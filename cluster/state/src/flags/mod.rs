@@ -313,6 +313,25 @@ impl State {
     }
 }
 
+/// Part of a [`FlagVersionRecord`]. It leaves out the definition, which is slow to decode.
+#[derive(prost::Message)]
+struct VersionHead {
+    #[prost(uint64, tag = "1")]
+    number: u64,
+    #[prost(string, tag = "2")]
+    change: String,
+    #[prost(message, optional, tag = "3")]
+    principal: Option<Principal>,
+    #[prost(string, tag = "6")]
+    decision: String,
+    #[prost(string, tag = "7")]
+    schedule: String,
+    #[prost(string, tag = "8")]
+    description: String,
+    #[prost(uint64, tag = "10")]
+    position: u64,
+}
+
 /// The kept versions of a flag, shared with State.
 #[derive(Debug, Clone)]
 pub struct History(Option<Arc<FlagHistoryRecord>>);
@@ -426,7 +445,7 @@ impl State {
 
         let credit = credit.encode_to_vec();
         for bytes in history.versions.iter_mut().rev() {
-            match FlagVersionRecord::decode(bytes.as_ref()) {
+            match VersionHead::decode(bytes.as_ref()) {
                 Ok(version) if version.position == position => {
                     let is_meant = author.is_none() || author == version.principal.as_ref();
                     if is_meant && version.description.is_empty() {

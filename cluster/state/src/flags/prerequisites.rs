@@ -251,12 +251,10 @@ impl State {
     #[must_use]
     pub fn resting_on(&self, environment: &str, flag: &str) -> BTreeSet<String> {
         let mut found = BTreeSet::new();
-        let mut waiting = vec![flag.to_owned()];
+        let mut waiting = Vec::from_iter(self.dependents.of(environment, flag));
         while let Some(next) = waiting.pop() {
-            for dependent in self.dependents.of(environment, &next) {
-                if found.insert(dependent.to_owned()) {
-                    waiting.push(dependent.to_owned());
-                }
+            if found.insert(next.clone()) {
+                waiting.extend(self.dependents.of(environment, next));
             }
         }
         found

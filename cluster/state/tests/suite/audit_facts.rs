@@ -5,10 +5,12 @@ use featureops_proto::log::{self, Entry};
 use featureops_proto::v1::condition::Operator;
 use featureops_proto::v1::flag_change::Cause;
 use featureops_proto::v1::{self, AuditFacts, AuditRecord, FlagChange};
-use featureops_state::audit_hash;
 use featureops_state::store::put_record;
+use featureops_state::{Restoration, audit_hash};
+use prost::Message as _;
 use prost_types::Value;
 use prost_types::value::Kind;
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::driver::{Driver, boolean_flag, done, experiment_name, human, set_metric};
 
@@ -210,6 +212,128 @@ fn an_import_is_one_change_and_a_refusal_is_none() {
 
     assert_eq!(driver.refused(trip_cart()), "NOT_FOUND");
     assert_eq!(driver.state.audit(0, 1)[0].facts, None);
+}
+
+/// Imports flags whose keys are as long as keys can be.
+fn import_long_keys(driver: &mut Driver, count: usize) {
+    let flags = (0..count).map(|number| v1::Flag {
+        imported: true,
+        ..boolean_flag(&format!("{number:0>128}"))
+    });
+    driver.done(Command::ImportFlags(log::ImportFlags {
+        parent: PRODUCTION.to_owned(),
+        flags: flags.collect(),
+        ..Default::default()
+    }));
+}
+
+#[test]
+fn a_write_of_very_many_flags_makes_records_of_bounded_size_and_loses_no_change() {
+    const FLAGS: usize = 7_500;
+    let mut driver = Driver::at_level(11);
+    import_long_keys(&mut driver, FLAGS);
+
+    let entry = newest_entry(&driver);
+    let counts = Vec::from_iter(entry.iter().map(|record| record.flags.len()));
+    assert_eq!(counts, [4_002, 3_498]);
+    for record in &entry {
+        assert_eq!(record.action, "flag.import");
+        assert!(record.encoded_len() < 600 << 10);
+    }
+
+    assert!(newest_facts(&driver).changes_left_out);
+    let changes = changes_in(&driver, &entry);
+    let changed: usize = changes.iter().map(|change| change.flags.len()).sum();
+    assert_eq!(changed, FLAGS);
+    assert!(driver.state.verify_audit().intact);
+}
+
+#[test]
+fn a_cluster_below_the_level_names_very_many_flags_in_one_record() {
+    let mut driver = Driver::at_level(10);
+    import_long_keys(&mut driver, 4_003);
+    assert_eq!(driver.state.audit(0, 1)[0].flags.len(), 4_003);
+}
+
+#[test]
+fn a_restored_backup_keeps_the_facts() {
+    let mut driver = shop(11);
+    driver.done(trip_cart());
+    let backed_up = driver.state.audit_from(1, 1_000);
+    driver.restart();
+
+    let receipt_key = log::ReceiptKey {
+        id: driver.state.free_receipt_key_id(),
+        key: vec![9; 16],
+    };
+    let restoration = Restoration {
+        cluster: "another".to_owned(),
+        receipt_key,
+        release: "0.1.0".to_owned(),
+        position: driver.state.position() + 1,
+    };
+    driver.state.restore(&restoration).unwrap();
+
+    assert!(backed_up.iter().all(|record| record.facts.is_some()));
+    assert_eq!(driver.state.audit_from(1, backed_up.len()), backed_up);
+    assert!(driver.state.verify_audit().intact);
+}
+
+#[test]
+fn the_facts_of_a_flag_that_named_an_erased_user_do_not_name_them() {
+    let mut driver = Driver::at_level(11);
+    let user = Value {
+        kind: Some(Kind::StringValue("kim-7".to_owned())),
+    };
+    let condition = v1::Condition {
+        attribute: "targetingKey".to_owned(),
+        operator: Operator::In.into(),
+        values: vec![user],
+        ..Default::default()
+    };
+    let rule = v1::Rule {
+        id: "testers".to_owned(),
+        conditions: vec![condition],
+        serve: Some(v1::rule::Serve::Variant("on".to_owned())),
+        ..Default::default()
+    };
+    driver.done(set_flag(v1::Flag {
+        rules: vec![rule],
+        ..boolean_flag("cart")
+    }));
+
+    driver.done(Command::EraseUnit(log::EraseUnit {
+        parent: PRODUCTION.to_owned(),
+        unit_key_id: 7,
+        unit_hash: 1,
+        key_digests: vec![xxh3_64(b"kim-7")],
+        ..Default::default()
+    }));
+    let changes = newest_facts(&driver).changes;
+    assert_eq!(changes[0].reason, "An erasure removed a user's key");
+
+    let records = format!("{:?}", driver.state.audit_from(1, 1_000));
+    assert!(!records.contains("kim-7"), "{records}");
+}
+
+#[test]
+fn autonomy_is_recorded_as_levels() {
+    let mut driver = shop(11);
+    let given = v1::AutonomyLevels {
+        growth: v1::AutonomyLevel::A4Bounded.into(),
+        ..Default::default()
+    };
+    driver.done(Command::SetFlagAutonomy(log::SetFlagAutonomy {
+        name: format!("{PRODUCTION}/flags/cart"),
+        autonomy: Some(given),
+    }));
+
+    let facts = newest_facts(&driver);
+    let before = facts.autonomy_before.unwrap();
+    let after = facts.autonomy.unwrap();
+    assert_eq!(before.growth(), v1::AutonomyLevel::A2Recommend);
+    assert_eq!(after.growth(), v1::AutonomyLevel::A4Bounded);
+    assert_eq!(after.protection, before.protection);
 }
 
 #[test]

@@ -26,7 +26,7 @@ mod services;
 pub mod status;
 mod summing;
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;
 
 use std::sync::Arc;
 

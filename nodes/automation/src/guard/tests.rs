@@ -261,6 +261,15 @@ impl Cluster {
     }
 }
 
+/// A cluster at this level, in which a guardrail has just rolled back the rollout of `environments/p/flags/f`.
+pub(crate) fn rolled_back(level: u32) -> State {
+    let mut cluster = Cluster::at_level(6);
+    cluster.start_rollout();
+    cluster.raise(level);
+    cluster.assert_rolls_back();
+    cluster.state
+}
+
 #[test]
 fn an_experiment_of_any_rules_is_rolled_back() {
     for (level, rules_version) in [

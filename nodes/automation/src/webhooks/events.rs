@@ -721,6 +721,42 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_decision_is_announced_once_before_and_after_the_raise() {
+        let webhooks = [Stored {
+            environment: "p".to_owned(),
+            id: "chat".to_owned(),
+            value: Webhook::default(),
+            version: 1,
+            etag: String::new(),
+            create_ms: 0,
+            update_ms: 0,
+        }];
+
+        for (level, has_facts) in [(10, false), (11, true)] {
+            let state = crate::guard::tests::rolled_back(level);
+            let submission = state.audit(0, 1).remove(0);
+            assert_eq!(submission.action, "decision.submit");
+            assert_eq!(submission.facts.is_some(), has_facts);
+
+            let mut cursor = WebhookCursor {
+                audit_record: submission.number - 1,
+                ..WebhookCursor::default()
+            };
+            let mut events = collect(&state, &webhooks, &mut cursor, 0, i64::MAX);
+            // The queue takes an id only once.
+            events.dedup_by(|next, kept| next.id == kept.id);
+            let types = Vec::from_iter(events.iter().map(|event| event.r#type.as_str()));
+            assert_eq!(types, ["decision.trip"], "level {level}");
+            assert_eq!(events[0].flag, "f");
+            assert!(collect(&state, &webhooks, &mut cursor, 0, i64::MAX).is_empty());
+
+            // A proposal makes no version of the flag, so the cursor over decisions must find a decision by itself.
+            cursor.decision = 0;
+            assert_eq!(collect(&state, &webhooks, &mut cursor, 0, i64::MAX), events);
+        }
+    }
+
+    #[test]
     fn a_record_without_facts_tells_its_own_step_of_a_request_that_has_moved_on() {
         use change_request::State::{Applied, Cancelled, Pending, Rejected, Scheduled};
         for (action, needs_approval, present, reached) in [

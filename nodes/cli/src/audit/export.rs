@@ -513,6 +513,28 @@ mod tests {
     }
 
     #[test]
+    fn json_lines_keep_the_facts_and_both_forms_verify() {
+        let change = v1::FlagChange {
+            cause: v1::flag_change::Cause::Version.into(),
+            reason: "Spring sale".to_owned(),
+            ..Default::default()
+        };
+        let mut all = records(2);
+        all[1].facts = Some(Box::new(v1::AuditFacts {
+            changes: vec![change],
+            share: Some(0),
+            ..Default::default()
+        }));
+
+        let read: AuditRecord = parse_message(&lines(&all, Format::Jsonl)[1]).unwrap();
+        assert_eq!(read, all[1]);
+        for format in [Format::Jsonl, Format::Csv] {
+            let chain = checked(lines(&all, format).concat().as_bytes()).unwrap();
+            assert_eq!(chain.head, all[1].hash, "{format:?}");
+        }
+    }
+
+    #[test]
     fn an_export_is_checked_by_itself_in_both_forms() {
         let all = records(5);
         for format in [Format::Jsonl, Format::Csv] {

@@ -252,7 +252,7 @@ impl OverviewService for Overviews {
 }
 
 pub(super) fn revision(state: &State) -> u64 {
-    state.audit(0, 1).first().map_or(0, |record| record.number)
+    state.last_audit_number()
 }
 
 fn overview(state: &State, environment: &str, prefix: &str, since_ms: i64) -> v1::Overview {

@@ -101,6 +101,7 @@ fn every_record_reads_and_writes_its_golden_bytes() {
     golden.keeps("shard", &shard());
     golden.keeps("side", &side());
     golden.keeps("audit", &audit());
+    golden.keeps("audit_facts", &audit_facts());
     golden.keeps("decision", &decision());
     golden.keeps("decision_ramp", &decision_ramp());
     let restored = RestoredRecord {

@@ -265,9 +265,7 @@ fn detail(record: &v1::AuditRecord) -> Html {
         _ => Some(facts_text(record).unwrap_or(detail)),
     };
 
-    ui::prose(&text::capitalized(&with_labels(
-        &readable.unwrap_or_default(),
-    )))
+    ui::prose(&text::capitalized(&readable.unwrap_or_default()))
 }
 
 /// Empty for a repeated submission.
@@ -315,14 +313,19 @@ fn facts_text(record: &v1::AuditRecord) -> Option<String> {
             format!("{}, in all experiments", text::share(facts.share?))
         }
         AuditAction::HoldoutSet => text::share(facts.share?),
-        action if action.moves_change_request() => {
+        action if action.moves_change_request() && !facts.request_state.is_empty() => {
             let state = facts.request_state.to_lowercase();
             match facts.request_reason.as_str() {
                 "" => format!("{state}: {}", facts.request_summary),
                 reason => format!("{state}: {} Reason: {reason}", facts.request_summary),
             }
         }
-        _ => return None,
+        action if facts.autonomy.is_some() => autonomy_text(action, facts)?,
+        // The detail has the reason already, and lacks only a reader's name for its source.
+        _ => {
+            let label = resource_label(&facts.source)?;
+            return Some(record.detail.replacen(&facts.source, &label, 1));
+        }
     };
 
     if facts.reason.is_empty() || facts.reason == facts.request_reason {
@@ -332,19 +335,32 @@ fn facts_text(record: &v1::AuditRecord) -> Option<String> {
     }
 }
 
-/// A detail is hashed into the log as released versions wrote it, with the API's names of levels and resources.
-/// This replaces such names word by word, and takes no fact from the text.
-fn with_labels(detail: &str) -> String {
-    let label = |word: &str| {
-        let name = word.trim_end_matches([',', ';', ':']);
-        match (v1::AutonomyLevel::from_str_name(name), resource_label(name)) {
-            (Some(level), _) => word.replacen(name, text::autonomy(level.into()), 1),
-            (None, Some(resource)) => word.replacen(name, &resource, 1),
-            (None, None) if word == "->" => "to".to_owned(),
-            (None, None) => word.to_owned(),
+fn autonomy_text(action: AuditAction, facts: &v1::AuditFacts) -> Option<String> {
+    let before = facts.autonomy_before?;
+    let after = facts.autonomy?;
+    let step = |from: i32, to: i32| {
+        if from == to {
+            text::autonomy(to).to_owned()
+        } else {
+            format!("{} to {}", text::autonomy(from), text::autonomy(to))
         }
     };
-    detail.split(' ').map(label).collect::<Vec<_>>().join(" ")
+
+    let growth = step(before.growth, after.growth);
+    Some(match action {
+        AuditAction::FlagSetAutonomy => {
+            let protection = step(before.protection, after.protection);
+            format!("growth {growth}, protection {protection}")
+        }
+        AuditAction::FlagDemote => {
+            let decision = key_of(&facts.source);
+            format!("growth autonomy {growth}: decision {decision} was reverted")
+        }
+        AuditAction::FlagRestoreAutonomy => {
+            format!("growth autonomy {growth}: the experiment that was started with it ended")
+        }
+        _ => format!("growth autonomy {growth}"),
+    })
 }
 
 /// For example, `environments/staging/flags/cart` is "flag cart".

@@ -18,6 +18,54 @@ pub fn audit() -> v1::AuditRecord {
     }
 }
 
+pub fn audit_facts() -> v1::AuditRecord {
+    let changed = v1::flag_change::Changed {
+        flag: text("checkout"),
+        flag_version: 4,
+        change: text("set"),
+        dependents: vec![text("wallet")],
+    };
+    let change = v1::FlagChange {
+        cause: v1::flag_change::Cause::Version as i32,
+        source: text("environments/production/schedules/launch"),
+        author: Some(ada()),
+        reason: text("Spring sale"),
+        decision: text(DECISION),
+        flags: vec![changed],
+        record: 11,
+    };
+    let levels = |growth: v1::AutonomyLevel| v1::AutonomyLevels {
+        growth: growth as i32,
+        protection: v1::AutonomyLevel::A3Guarded as i32,
+    };
+
+    let facts = v1::AuditFacts {
+        changes: vec![change],
+        changes_left_out: true,
+        decision: text(DECISION),
+        decision_status: v1::decision::Status::Reverted as i32,
+        request_state: text("APPLIED"),
+        request_summary: text("Turn on checkout."),
+        request_reason: text("The sale opens"),
+        reason: text("Checked"),
+        weights: vec![6_000, 4_000],
+        new_users_only: true,
+        share_before: Some(0),
+        share: Some(3_000),
+        layer: text("page"),
+        everywhere: true,
+        autonomy_before: Some(levels(v1::AutonomyLevel::A5Autopilot)),
+        autonomy: Some(levels(v1::AutonomyLevel::A2Recommend)),
+        source: text(EXPERIMENT),
+    };
+    v1::AuditRecord {
+        flags: vec![text("checkout")],
+        title: text("Launch"),
+        facts: Some(Box::new(facts)),
+        ..audit()
+    }
+}
+
 pub fn decision() -> v1::Decision {
     let number = || v1::Number {
         name: text("p_best[red]"),
