@@ -6,11 +6,14 @@
 use std::borrow::Cow;
 
 use prost::encoding::{
-    DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint, skip_field,
+    DecodeContext, WireType, decode_key, decode_varint, encode_key, encode_varint,
+    encoded_len_varint, skip_field,
 };
 
 /// prost rejects deeper messages.
 const DEPTH_MAX: usize = 100;
+/// One broken byte becomes the three bytes of U+FFFD.
+const GROWTH_MAX: u64 = 3;
 
 /// What a field of a message holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,57 +37,82 @@ pub trait Layout: Copy {
 /// `None` if the message is malformed, has more than 100 levels, or has nothing to repair.
 #[must_use]
 pub fn repaired(message: &[u8], layout: impl Layout) -> Option<Vec<u8>> {
-    match repair_message(message, layout, 0)? {
-        Cow::Owned(repaired) => Some(repaired),
-        Cow::Borrowed(_) => None,
-    }
+    let mut repair = Repair::default();
+    repair.add_fields(message, layout, 0)?;
+    repair.has_replaced.then_some(repair.written)
 }
 
-/// Borrows a message that needs no repair. `None` if it is malformed or too deep.
-fn repair_message(message: &[u8], layout: impl Layout, depth: usize) -> Option<Cow<'_, [u8]>> {
-    if depth > DEPTH_MAX {
-        return None;
-    }
+/// A copy of a message, which writes each byte once however deep it lies.
+#[derive(Default)]
+struct Repair {
+    written: Vec<u8>,
+    has_replaced: bool,
+}
 
-    let mut repaired = Vec::new();
-    let mut uncopied = message;
-    let mut rest = message;
-    while !rest.is_empty() {
-        let from_key = rest;
-        let (number, wire_type) = decode_key(&mut rest).ok()?;
-        if wire_type != WireType::LengthDelimited {
+impl Repair {
+    /// `None` if the message is malformed or too deep.
+    fn add_fields(&mut self, mut rest: &[u8], layout: impl Layout, depth: usize) -> Option<()> {
+        if depth > DEPTH_MAX {
+            return None;
+        }
+
+        while !rest.is_empty() {
+            let from_key = rest;
+            let (number, wire_type) = decode_key(&mut rest).ok()?;
+            let from_value = rest;
             skip_field(wire_type, number, &mut rest, DecodeContext::default()).ok()?;
-            continue;
-        }
+            let mut value = from_value.get(..from_value.len() - rest.len())?;
 
-        let length = usize::try_from(decode_varint(&mut rest).ok()?).ok()?;
-        let value = rest.split_off(..length)?;
-        let new_value = match layout.field(number) {
-            Field::Text => repair_text(value),
-            Field::Message(inner) => repair_message(value, inner, depth + 1)?,
-            Field::Other => continue,
-        };
-
-        if let Cow::Owned(new_value) = new_value {
-            repaired.extend_from_slice(uncopied.get(..uncopied.len() - from_key.len())?);
-            encode_key(number, wire_type, &mut repaired);
-            encode_varint(new_value.len() as u64, &mut repaired);
-            repaired.extend_from_slice(&new_value);
-            uncopied = rest;
+            match (wire_type, layout.field(number)) {
+                (WireType::LengthDelimited, Field::Text) => {
+                    decode_varint(&mut value).ok()?;
+                    self.add_text(number, value);
+                }
+                (WireType::LengthDelimited, Field::Message(inner)) => {
+                    decode_varint(&mut value).ok()?;
+                    self.add_message(number, value, inner, depth + 1)?;
+                }
+                _ => {
+                    let field = from_key.get(..from_key.len() - rest.len())?;
+                    self.written.extend_from_slice(field);
+                }
+            }
         }
+        Some(())
     }
 
-    if repaired.is_empty() {
-        return Some(Cow::Borrowed(message));
-    }
-    repaired.extend_from_slice(uncopied);
-    Some(Cow::Owned(repaired))
-}
+    fn add_text(&mut self, number: u32, bytes: &[u8]) {
+        let text = String::from_utf8_lossy(bytes);
+        self.has_replaced |= matches!(text, Cow::Owned(_));
 
-fn repair_text(text: &[u8]) -> Cow<'_, [u8]> {
-    match String::from_utf8_lossy(text) {
-        Cow::Borrowed(_) => Cow::Borrowed(text),
-        Cow::Owned(repaired) => Cow::Owned(repaired.into_bytes()),
+        encode_key(number, WireType::LengthDelimited, &mut self.written);
+        encode_varint(text.len() as u64, &mut self.written);
+        self.written.extend_from_slice(text.as_bytes());
+    }
+
+    /// The length precedes the fields, but is known only after them. It gets room for the longest result, since a varint may be padded.
+    fn add_message(
+        &mut self,
+        number: u32,
+        message: &[u8],
+        layout: impl Layout,
+        depth: usize,
+    ) -> Option<()> {
+        encode_key(number, WireType::LengthDelimited, &mut self.written);
+        let length_at = self.written.len();
+        let fields_at = length_at + encoded_len_varint(GROWTH_MAX * message.len() as u64);
+        self.written.resize(fields_at, 0);
+        self.add_fields(message, layout, depth)?;
+
+        let mut length = self.written.len() - fields_at;
+        let room = self.written.get_mut(length_at..fields_at)?;
+        let (last, others) = room.split_last_mut()?;
+        for byte in others {
+            *byte = (length as u8) | 0x80;
+            length >>= 7;
+        }
+        *last = length as u8;
+        Some(())
     }
 }
 
@@ -125,6 +153,17 @@ mod tests {
         let expected = tree("\u{fffd}".repeat(50).as_bytes());
         assert_eq!(repaired(&expected, Tree), None);
         assert_eq!(repaired(&broken, Tree), Some(expected));
+    }
+
+    #[test]
+    fn a_decoder_reads_the_padded_length_of_a_repaired_message() {
+        // The branch has room to triple, and grows by two bytes.
+        let text = [&[b'a'; 60][..], b"\xff"].concat();
+        let tree = repaired(&field(2, &field(1, &text)), Tree).unwrap();
+
+        let mut branch = &tree[1..];
+        assert_eq!(decode_varint(&mut branch).unwrap(), 65);
+        assert_eq!(branch, field(1, String::from_utf8_lossy(&text).as_bytes()));
     }
 
     #[test]
