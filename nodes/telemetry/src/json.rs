@@ -18,7 +18,7 @@ use serde::Deserialize as _;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 
-use crate::session::{MAX_NAME_BYTES, Session};
+use crate::session::{Data, Dropped, MAX_NAME_BYTES, Session};
 use crate::wire::{MAX_CAUSE_BYTES, MAX_ELEMENTS, malformed, within_limit};
 use crate::{Error, Signal, clip, otlp};
 
@@ -26,6 +26,8 @@ use crate::{Error, Signal, clip, otlp};
 const DOUBLES: [&str; 5] = ["doubleValue", "asDouble", "sum", "min", "max"];
 /// Nothing reads these fields, so their flaws must not cost a point.
 const UNUSED: [&str; 3] = ["exemplars", "quantileValues", "links"];
+/// Resources with unreadable items. Each takes hundreds of bytes until it is reported, however short its text is.
+const MAX_FLAWED_GROUPS: usize = 10_000;
 
 type Check = fn(&Value) -> serde_json::Result<()>;
 
@@ -231,10 +233,14 @@ pub struct Unreadable {
 }
 
 impl Unreadable {
-    /// Removes from a request all that cannot be read.
-    fn remove_from(request: &mut Value, groups: &List) -> Self {
+    /// Removes from a request all that cannot be read. It refuses a request with too many flawed groups, naming the first flaw.
+    fn remove_from(request: &mut Value, groups: &List) -> Result<Self, Error> {
         let mut unreadable = Self::default();
         retain(request, "", groups, |group, path| {
+            if unreadable.lost.len() > MAX_FLAWED_GROUPS {
+                return false;
+            }
+
             let mut lost = Lost::default();
             let is_kept = unreadable.prune(group, path, groups, "", &mut lost);
             if !lost.counts.is_empty() {
@@ -244,7 +250,11 @@ impl Unreadable {
             }
             is_kept
         });
-        unreadable
+
+        if unreadable.lost.len() > MAX_FLAWED_GROUPS {
+            return Err(malformed(unreadable.first.unwrap_or_default()));
+        }
+        Ok(unreadable)
     }
 
     /// Removes the unreadable items within an item of a list, and returns whether the rest of it can be read.
@@ -279,12 +289,16 @@ impl Unreadable {
         for lost in &self.lost {
             let resource = otlp::of_resource(lost.resource.as_ref());
             for (name, count) in &lost.counts {
-                let name = match signal {
-                    Signal::Logs => otlp::LOG_METRIC,
-                    _ => name.as_str(),
-                };
                 for _ in 0..*count {
-                    session.reject_unreadable(name, &resource, signal == Signal::Traces);
+                    let invalid = Data::Unusable(Dropped::Invalid);
+                    match signal {
+                        // Any span may have been a request.
+                        Signal::Traces => session.reject_span(name, &resource, true),
+                        Signal::Logs => session.point(otlp::LOG_METRIC, &resource, 0, invalid),
+                        Signal::Metrics | Signal::RemoteWrite => {
+                            session.point(name, &resource, 0, invalid)
+                        }
+                    }
                 }
             }
         }
@@ -306,7 +320,7 @@ pub fn decode<T: Request>(body: &[u8]) -> Result<(T, Unreadable), Error> {
     let repaired = within_limit(featureops_values::json::repaired(body))?;
     let mut document: Value = serde_json::from_slice(&repaired).map_err(malformed)?;
     normalize(&mut document);
-    let unreadable = Unreadable::remove_from(&mut document, &T::GROUPS);
+    let unreadable = Unreadable::remove_from(&mut document, &T::GROUPS)?;
 
     let request = T::deserialize(&document).map_err(malformed)?;
     Ok((request, unreadable))

@@ -215,6 +215,15 @@ pub fn failures(n: f64, failed: bool) -> Value<'static> {
     }
 }
 
+/// Whether a span is a request, or may tell the flags of one.
+pub fn bears_on_requests(
+    is_request: bool,
+    flag_events: &[Attributes<'_>],
+    attributes: &Attributes<'_>,
+) -> bool {
+    is_request || !flag_events.is_empty() || attributes.names_flags()
+}
+
 impl<'a> Session<'a> {
     pub fn new(
         scope: &'a Scope<'a>,
@@ -338,10 +347,9 @@ impl<'a> Session<'a> {
             return self.reject_environment();
         };
         let is_span = matches!(data, Data::Span { .. });
-        let bears_on_requests = matches!(
+        let is_relevant = matches!(
             data,
-            Data::Span { is_request, events, .. }
-                if is_request || !events.is_empty() || attributes.names_flags()
+            Data::Span { is_request, events, .. } if bears_on_requests(is_request, events, attributes)
         );
         let clipped = clip(name, MAX_NAME_BYTES);
         let result = self.record(&environment, clipped, attributes, time_ns, data);
@@ -350,7 +358,7 @@ impl<'a> Session<'a> {
             && let Some(loss) = reason.loss()
         {
             self.reject(reason);
-            if !is_span || bears_on_requests || self.is_span_guarded(named, clipped) {
+            if !is_span || is_relevant || self.is_span_guarded(named, clipped) {
                 self.report_loss(named, name, attributes, loss, is_span);
             }
         }
@@ -360,15 +368,17 @@ impl<'a> Session<'a> {
         );
     }
 
-    /// Counts a point that the decoder left out. A span may have been a request, so it always counts as a loss.
-    pub fn reject_unreadable(&mut self, name: &str, resource: &Attributes<'_>, is_span: bool) {
-        let named = self.environment(resource);
+    /// Counts a span as invalid. It is a loss if it may bear on requests, or if a guardrail reads spans of its name.
+    pub fn reject_span(&mut self, name: &str, attributes: &Attributes<'_>, is_relevant: bool) {
+        let named = self.environment(attributes);
         let Some(environment) = self.known(named) else {
             return self.reject_environment();
         };
 
         self.reject(Dropped::Invalid);
-        self.report_loss(named, name, resource, Loss::Unusable, is_span);
+        if is_relevant || self.is_span_guarded(named, clip(name, MAX_NAME_BYTES)) {
+            self.report_loss(named, name, attributes, Loss::Unusable, true);
+        }
         self.count_result(environment, Dropped::Invalid.as_str());
     }
 

@@ -11,7 +11,7 @@ use prost::encoding::{
 
 use crate::attributes::{Attributes, FLAG_PREFIX};
 use crate::labels::{id, mix_all};
-use crate::session::{Data, Dropped, Session};
+use crate::session::{Data, Session, bears_on_requests};
 use crate::traces::{Joining, is_in_sample, trace_hash};
 use crate::wire::{MAX_ELEMENTS, RECORD_ELEMENTS, with_text_repaired};
 use crate::{Error, Signal, sampling};
@@ -151,6 +151,14 @@ struct Span<'a> {
 impl Span<'_> {
     fn is_request(&self) -> bool {
         [SpanKind::Server as u64, SpanKind::Consumer as u64].contains(&self.kind)
+    }
+
+    /// `None` if the span has no start, or ends before it.
+    fn duration_ns(&self) -> Option<u64> {
+        if self.start_ns == 0 {
+            return None;
+        }
+        self.end_ns.checked_sub(self.start_ns)
     }
 
     /// Whether the span may tell its trace about flags, or count for the flags of its other spans.
@@ -418,22 +426,26 @@ impl<'a> Batch<'a> {
                     start_ns: span.start_ns,
                 });
                 let attributes = std::mem::take(&mut span.attributes).within(&resource);
-                let data = match span.end_ns.checked_sub(span.start_ns) {
-                    Some(duration_ns) if span.start_ns != 0 => Data::Span {
-                        id: span.id(&resource),
-                        trace: span.trace,
-                        joining,
-                        is_request: span.is_request(),
-                        is_server: span.kind == SpanKind::Server as u64,
-                        weight: sampling::weight(span.trace_state, &attributes),
-                        is_root: !span.has_parent,
-                        duration_ms: duration_ns as f64 / 1e6,
-                        failed: span.status == StatusCode::Error as u64,
-                        events: &span.flag_events,
-                        omitted_flags: span.omitted_flags + attributes.omitted_flags,
-                        exception: span.exception.as_ref(),
-                    },
-                    _ => Data::Unusable(Dropped::Invalid),
+                let Some(duration_ns) = span.duration_ns() else {
+                    let is_relevant =
+                        bears_on_requests(span.is_request(), &span.flag_events, &attributes);
+                    session.reject_span(span.name, &attributes, is_relevant);
+                    continue;
+                };
+
+                let data = Data::Span {
+                    id: span.id(&resource),
+                    trace: span.trace,
+                    joining,
+                    is_request: span.is_request(),
+                    is_server: span.kind == SpanKind::Server as u64,
+                    weight: sampling::weight(span.trace_state, &attributes),
+                    is_root: !span.has_parent,
+                    duration_ms: duration_ns as f64 / 1e6,
+                    failed: span.status == StatusCode::Error as u64,
+                    events: &span.flag_events,
+                    omitted_flags: span.omitted_flags + attributes.omitted_flags,
+                    exception: span.exception.as_ref(),
                 };
 
                 session.point(span.name, &attributes, span.end_ns, data);

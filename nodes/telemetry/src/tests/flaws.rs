@@ -299,6 +299,41 @@ fn an_unreadable_scope_loses_only_its_spans_and_guardrails_learn_of_it() {
 }
 
 #[test]
+fn a_request_that_ends_before_it_starts_is_a_loss() {
+    // Kind 2 is a server's span, and kind 1 an internal one, which no guardrail reads.
+    let reversed = |kind: u8| json!({"name": "load", "kind": kind, "startTimeUnixNano": NOW_NS + 1, "endTimeUnixNano": NOW_NS});
+    let body = json!({"resourceSpans": [{"scopeSpans": [{"spans": [reversed(2), reversed(1)]}]}]});
+
+    let collector = Collector::default();
+    let format = uncompressed(Signal::Traces, true);
+    let receipt = send(&collector, format, body.to_string().as_bytes()).unwrap();
+    assert_eq!(receipt.warning, "invalid: 2");
+
+    let losses: Vec<_> = collector.take_losses().into_counts().collect();
+    let [([_, loss, ..], count)] = losses.as_slice() else {
+        panic!("{losses:?}");
+    };
+    assert_eq!(loss, "unusable");
+    assert_eq!(*count, 1);
+}
+
+#[test]
+fn the_groups_with_unreadable_items_are_bounded() {
+    let send_groups = |count: usize| {
+        let body = json!({"resourceLogs": vec![7; count]}).to_string();
+        let format = uncompressed(Signal::Logs, true);
+        send(&Collector::default(), format, body.as_bytes())
+    };
+
+    assert_eq!(send_groups(10_000).unwrap().rejected, 10_000);
+    let refusal = send_groups(10_001).unwrap_err().to_string();
+    assert!(
+        refusal.contains("/resourceLogs/0 cannot be read"),
+        "{refusal}"
+    );
+}
+
+#[test]
 fn numbers_as_text_and_omitted_defaults_lose_no_point() {
     let attributes = json!([
         {"key": "score", "value": {"doubleValue": "NaN"}},
