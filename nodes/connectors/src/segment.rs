@@ -23,6 +23,10 @@ use serde_json::value::RawValue;
 /// Segment's limits.
 pub const MAX_MESSAGE_BYTES: usize = 32 << 10;
 pub const MAX_MESSAGES: usize = 2_500;
+/// Kafka's default limit, and twice that of Segment's batches. A repair may make a text six times as long.
+const MAX_REPAIRED_BYTES: usize = 1 << 20;
+/// No time is longer. A batch's time is read again for each of its messages.
+const MAX_TIME_BYTES: usize = 256;
 /// A smaller difference between two clocks may be the request's time on the way.
 const MIN_SKEW_MS: i64 = 2_000;
 
@@ -219,8 +223,11 @@ fn parse_or_repair<'a, T>(
     parse: impl Fn(&'a str) -> Result<T, String>,
 ) -> Result<T, String> {
     let parse_text = |text: &'a str| parse(byte_order_mark::strip(text).trim_start());
-    if let Ok(Ok(parsed)) = str::from_utf8(bytes).map(parse_text) {
-        return Ok(parsed);
+    let as_sent = str::from_utf8(bytes)
+        .map_err(|_| "the text is not UTF-8".to_owned())
+        .and_then(parse_text);
+    if as_sent.is_ok() || bytes.len() > MAX_REPAIRED_BYTES {
+        return as_sent;
     }
 
     *spare = String::from_utf8_lossy(&repaired(bytes)).into_owned();
@@ -377,9 +384,12 @@ impl<'a> Message<'a> {
         let json = |field| self.json(field).or_else(|| batch?.json(field));
         // The browser library knows a node under Segment's own name.
         let names_us = || {
-            let all = json(Field::Integrations).and_then(|integrations_json| {
-                serde_json::from_str::<BTreeMap<String, &RawValue>>(integrations_json).ok()
-            });
+            // Those of a batch are read again for each of its messages.
+            let all = json(Field::Integrations)
+                .filter(|integrations_json| integrations_json.len() <= MAX_MESSAGE_BYTES)
+                .and_then(|integrations_json| {
+                    serde_json::from_str::<BTreeMap<String, &RawValue>>(integrations_json).ok()
+                });
             all.is_some_and(|all| {
                 all.get("Segment.io")
                     .is_some_and(|setting| setting.get() != "false")
@@ -503,6 +513,9 @@ impl<'a> Message<'a> {
 }
 
 fn time_ms(json: &str) -> Result<i64, &'static str> {
+    if json.len() > MAX_TIME_BYTES {
+        return Err(NOT_A_TIME);
+    }
     let text = scalar(json).ok_or(NOT_A_TIME)?;
     event_time(&text).map(|time| unix_ms(&time))
 }

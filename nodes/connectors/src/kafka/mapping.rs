@@ -165,6 +165,23 @@ mod tests {
     }
 
     #[test]
+    fn a_record_beyond_one_mebibyte_is_read_only_as_it_was_sent() {
+        let is_read = |note_bytes: usize, value: &str| {
+            let note = "x".repeat(note_bytes);
+            let record = format!(r#"{{"properties": {{"note": "{note}", "value": {value}}}}}"#);
+            let mut spare = String::new();
+            Mapping::default()
+                .reader()
+                .record(record.as_bytes(), &mut spare)
+                .is_ok()
+        };
+
+        assert!(is_read(1_000_000, "NaN"));
+        assert!(is_read(1 << 20, "1"));
+        assert!(!is_read(1 << 20, "NaN"));
+    }
+
+    #[test]
     fn errors_never_quote_the_record() {
         let deep = format!("{{\"properties\":{}", "[".repeat(100_000));
         for record in [

@@ -7,6 +7,12 @@ const VERDICT: Verdict = Verdict::MissingValue;
 /// A cause may quote the value that was sent.
 const CAUSE_CHARACTERS_MAX: usize = 300;
 
+/// The start of a cause.
+#[must_use]
+pub fn shortened(cause: &str) -> String {
+    cause.chars().take(CAUSE_CHARACTERS_MAX).collect()
+}
+
 /// Rejects an item whose field `unreadable` has a cause.
 pub(super) fn check(cause: &str) -> Result<(), Verdict> {
     if cause.is_empty() {
@@ -22,7 +28,7 @@ pub(super) fn verdict(index: u32, cause: &str) -> Option<EventVerdict> {
     Some(EventVerdict {
         index,
         verdict: rejection.into(),
-        detail: cause.chars().take(CAUSE_CHARACTERS_MAX).collect(),
+        detail: shortened(cause),
         stored: false,
     })
 }

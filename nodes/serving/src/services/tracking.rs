@@ -517,6 +517,9 @@ impl TrackingService for Tracking {
         let (headers, extensions, mut request) = request.into_parts();
         applications::note(&self.0, headers.as_ref(), &extensions, &request.environment);
         let grant = granted(&extensions);
+
+        // Unreadable evaluations count toward the limit too, since each gets a verdict.
+        self.validate(&mut request, grant)?;
         let evaluation_verdicts = unreadable::remove_evaluations(&mut request.evaluations);
         let Some(relay) = self.0.connectors.relay() else {
             let recorded = self.record(request, headers.as_ref(), grant, false).await?;
@@ -526,7 +529,6 @@ impl TrackingService for Tracking {
             }));
         };
 
-        self.validate(&mut request, grant)?;
         let verdicts = featureops_core::ingest::validation::remove_invalid(&mut request.outcomes);
         relay
             .track(&self.0, request, headers.as_ref(), grant.map(Arc::as_ref))

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use featureops_core::ingest::unreadable::shortened;
 use featureops_core::limits::EVENTS_MAX;
 use featureops_values::UnitId;
 use featureops_values::time::event_time;
@@ -76,7 +77,7 @@ impl List {
             .into_iter()
             .find_map(|name| encode_field(&self.item, name, fields.get(name)?).ok())
             .unwrap_or_default();
-        encoding::string::encode(self.unreadable_number, &cause.to_owned(), &mut item);
+        encoding::string::encode(self.unreadable_number, &shortened(cause), &mut item);
         self.with_item(item)
     }
 }
@@ -178,6 +179,22 @@ mod tests {
             row_count += 1;
         }
         assert_eq!(row_count, 8);
+    }
+
+    #[test]
+    fn an_unreadable_item_does_not_carry_its_value_along() {
+        let method = super::super::method_at("/featureops.v1.FactService/ReportOutcomes").unwrap();
+        let long = "x".repeat(100_000);
+        let json = serde_json::json!({ "outcomes": [{ "attributes": long }] }).to_string();
+        let encoded = encode(&method.input(), json.as_bytes()).unwrap();
+
+        let request = ReportOutcomesRequest::decode(encoded.as_slice()).unwrap();
+        assert!(
+            request.outcomes[0]
+                .unreadable
+                .starts_with("attributes is invalid")
+        );
+        assert!(encoded.len() < 400);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use axum::body::Body;
 use axum::http::{Request, header};
 use featureops_api::wire;
+use featureops_core::ingest::unreadable::shortened;
 use featureops_core::limits::{CONTEXT_OBJECTS_MAX, EVALUATION_BYTES_MAX, SYNC_BYTES_MAX};
 use featureops_core::paths::evaluates;
 use featureops_core::refusal;
@@ -128,7 +129,7 @@ impl Call {
     }
 
     fn not_valid(&self, error: &serde_json::Error) -> Status {
-        let cause: String = error.to_string().chars().take(300).collect();
+        let cause = shortened(&error.to_string());
         let problem = format!("is not a valid {}: {cause}", self.method.input().name());
         refusal::invalid("body", "", problem)
     }
