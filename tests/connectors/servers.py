@@ -31,7 +31,10 @@ def eventually(read: Callable[[], object], expected: object = True) -> None:
 
 
 def execute(*command: str, stdin: str = "") -> str:
-    return subprocess.check_output(command, input=stdin, text=True, env=ENVIRONMENT, timeout=COMMAND_SECONDS)
+    """A surrogate in `stdin` stands for a byte that is not UTF-8."""
+    return subprocess.check_output(
+        command, input=stdin, text=True, errors="surrogateescape", env=ENVIRONMENT, timeout=COMMAND_SECONDS
+    )
 
 
 def http(url: str, body: bytes | None = None, method: str | None = None) -> bytes:

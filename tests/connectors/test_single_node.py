@@ -23,7 +23,7 @@ from connectors.servers import (
     viewed,
     wait_healthy,
 )
-from harness import Client, Node
+from harness import ROOT, Client, Node
 
 BOOLEAN = "--type boolean --variant on=true --variant off=false --default off --safe off"
 
@@ -69,6 +69,14 @@ def report(node: Node, users: range) -> None:
         )
 
 
+def awkward_order(row: dict[str, Any]) -> str:
+    """An order whose user or property is a row of the table of awkward values. It may be invalid JSON."""
+    value = '"' + bytes.fromhex(row["hex"]).decode(errors="surrogateescape") + '"' if "hex" in row else row["json"]
+    if row["kind"] == "id":
+        return ordered(0).replace('"userId": 0', f'"userId": {value}')
+    return ordered(0).replace('"revenue"', f'"note": {value}, "revenue"')
+
+
 class SingleNode(unittest.TestCase):
     def setUp(self) -> None:
         self.sandbox = self.enterContext(Sandbox())
@@ -107,6 +115,26 @@ class SingleNode(unittest.TestCase):
             'featureops_connector_failed_total{connector="kafka-in"} 4',
             node.get("/metrics"),
         )
+        self.check_awkward_values(kafka, node, bad)
+
+    def check_awkward_values(self, kafka: Kafka, node: Node, set_aside: list[str]) -> None:
+        """Each row is an order between two healthy ones. It counts for the user whom it names, or is set aside."""
+        table = json.loads((ROOT / "nodes/values/tests/awkward.json").read_bytes())
+        rows = [row for row in table if row["kind"] in ("id", "attribute") and ("json" in row or "hex" in row)]
+        self.assertEqual(len(rows), 35)
+
+        users = [row["reads"] for row in rows if row["kind"] == "id" and "reads" in row]
+        views = [json.dumps(json.loads(viewed(0)) | {"userId": user}) for user in users]
+        orders = [order for row in rows for order in (ordered(0), awkward_order(row), ordered(0))]
+        refused = [awkward_order(row) for row in rows if "refused" in row]
+
+        def revenue() -> float:
+            return sum(total for _, _, total in arm_totals(node))
+
+        expected = revenue() + 2.5 * (len(orders) - len(refused))
+        kafka.produce("events", 0, views + orders)
+        eventually(revenue, expected)
+        eventually(lambda: kafka.consume("invalid"), set_aside + refused)
 
     def test_a_reset_reads_only_the_topic_that_it_names_again(self) -> None:
         kafka = Kafka(self.sandbox, "views", "orders")
