@@ -145,6 +145,14 @@ impl Relay {
             return Err(refusal::invalid("environment", &activity.environment, fix));
         }
 
+        // A node would refuse the batch only after the sender has been answered.
+        let limit = host.limits.request_bytes;
+        if activity.encoded_len() > limit {
+            return Err(Status::out_of_range(format!(
+                "the request has more than {limit} bytes once its broken text is replaced; split it into smaller ones"
+            )));
+        }
+
         let now_ms = host.clock.unix_ms();
         host.connectors.clocks.correct(&mut activity, now_ms);
         let times = activity
