@@ -19,7 +19,7 @@ const unreachable = new FeatureOpsProvider({ url: `${url}/down`, maxQueue: 5, ti
 for (const user of users) unreachable.track("revenue", user);
 assert.deepEqual([unreachable.dropped, await unreachable.flush(100)], [95, false]);
 client.track("revenue");
-client.track("revenue", users[20], { value: NaN });
+client.track("revenue", users[20], { value: "12 EUR" });
 assert.equal(provider.dropped, 2);
 
 console.log(JSON.stringify(served.slice(10, 100)));

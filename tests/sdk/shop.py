@@ -24,7 +24,7 @@ for user in users:
     unreachable.track("revenue", user)
 assert unreachable.dropped >= 90 and not unreachable.flush(0.1)
 client.track("revenue")
-client.track("revenue", users[20], TrackingEventDetails(float("nan")))
+client.track("revenue", users[20], TrackingEventDetails("12 EUR"))
 assert provider.dropped == 2
 
 print(json.dumps(served[10:100]), flush=True)

@@ -42,6 +42,17 @@ class Events(NodeTest):
             self.assertTrue(provider.flush(60))
         self.assertIn("one metric leaves the event out", logs.output[0])
 
+    def test_an_event_whose_value_is_not_finite_counts_as_one_without_a_value(self) -> None:
+        flag = self.experiment("no-value")
+        provider, client = self.connect()
+        served = serve(client, flag, ["nan-buyer"])
+        values: list[Any] = [None, float("nan"), float("-inf"), 10**400, "NaN", "12 EUR"]
+        for value in values:
+            client.track("orders", EvaluationContext("nan-buyer"), TrackingEventDetails(value))
+        provider.flush(60)
+        self.expect_counts(flag, served, orders_each=5)
+        self.assertEqual(provider.dropped, 1)
+
     def test_an_event_with_an_id_counts_once(self) -> None:
         flag, node = self.experiment("ids"), self.relay()
         provider, client = self.connect(node.url)

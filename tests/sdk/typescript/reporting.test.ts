@@ -23,6 +23,18 @@ describe("the Node.js provider's reports", { concurrency: 3 }, () => {
     assert.match(warnings.join(), /must be text or a whole number/);
   });
 
+  test("count an event whose value is not finite as one without a value", async (t) => {
+    const flag = await node.experiment("no-value");
+    const { provider, client, serve } = await connected(t, { onWarning: () => {} });
+    const served = await serve(flag, ["nan-buyer"]);
+    for (const value of [null, NaN, -Infinity, "1e999", "NaN", "12 EUR"]) {
+      client.track("orders", { targetingKey: "nan-buyer" }, { value: value as number });
+    }
+    await provider.flush();
+    await node.expectCounts(flag, served, 5);
+    assert.equal(provider.dropped, 1);
+  });
+
   for (const inProcess of [false, true]) {
     const where = inProcess ? "in-process" : "remote";
 

@@ -56,6 +56,15 @@ def _event_id(value: object) -> str:
     return ""
 
 
+def _finite(value: Any) -> float | None:
+    """An event's value. One that is not finite is missing, as at a node. Raises an error for what is no number."""
+    try:
+        number = math.nan if value is None else float(value)
+    except OverflowError:
+        return None
+    return number if math.isfinite(number) else None
+
+
 def _members(**members: object) -> str:
     """The members of a JSON object, without its braces. An event is encoded once, and a batch only joins texts."""
     return encode(members)[1:-1]
@@ -152,12 +161,11 @@ class Reporter:
     def track(self, name: str, fields: dict[str, Any], value: Any) -> None:
         metric, unit = text(name), fields.pop("targetingKey", "")
         try:
-            value = None if value is None else float(value)
-        except (TypeError, ValueError, OverflowError):
-            value = math.nan
-        if value is not None and not math.isfinite(value):
-            self.drop(1, f"the value of {metric!r} must be a finite number")
-        elif not isinstance(unit, str):
+            value = _finite(value)
+        except (TypeError, ValueError):
+            return self.drop(1, f"the value of {metric!r} must be a number")
+
+        if not isinstance(unit, str):
             self.drop(1, f"the targeting key of {metric!r} names no user")
         elif not unit:
             self.drop(1, f"the targeting key of {metric!r} is missing or empty")

@@ -50,6 +50,14 @@ const MAX_COUNTS = 20_000;
 const MAX_KEY_LENGTH = 1_024;
 const MISTAKES = ["UNKNOWN_METRIC", "MISSING_UNIT", "NON_FINITE", "OUT_OF_SCALE", "OVERSIZED", "NO_ROOM", "MISSING_VALUE"];
 
+/** An event's value: NaN if it has none, and undefined if it is no number. */
+function numberOf(value: unknown): number | undefined {
+  if (value === undefined || value === null || value === "NaN") return NaN;
+  if (typeof value === "number") return value;
+  const isNumeric = typeof value === "string" && value.trim() !== "" && !Number.isNaN(Number(value));
+  return isNumeric ? Number(value) : undefined;
+}
+
 /** A context with `anonymousId` links a visitor to a user. */
 function isExposure(fields: Fields, { receipt, needsContext, errorCode }: Read): boolean {
   return fields.anonymousId !== undefined || (errorCode === undefined && Boolean(receipt || needsContext));
@@ -92,13 +100,13 @@ export class Reporter {
   }
 
   track(name: string, context: Attributes = {}, { value: given, ...details }: Attributes = {}): void {
-    const value = typeof given === "string" && given.trim() ? Number(given) : given;
     const metric = text(name);
     const id = { ...context, ...details }[EVENT_ID];
     const { targetingKey: unit, ...fields } = eventFields(context, details, this.log);
-    if (value !== undefined && !Number.isFinite(value)) {
-      return this.drop(1, `the value of '${metric}' must be a finite number`);
-    }
+    const number = numberOf(given);
+    if (number === undefined) return this.drop(1, `the value of '${metric}' must be a number`);
+    // A value that is not finite is missing, as at a node.
+    const value = Number.isFinite(number) ? number : undefined;
     if (unit === undefined) return this.drop(1, `the targeting key of '${metric}' is missing or empty`);
     if (typeof unit !== "string") return this.drop(1, `the targeting key of '${metric}' names no user`);
     if (bytes(unit) > MAX_ID_BYTES) return this.drop(1, `the targeting key of '${metric}' has more than ${MAX_ID_BYTES} bytes`);
