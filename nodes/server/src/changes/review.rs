@@ -785,18 +785,26 @@ fn lints(
                 .and_then(|rest| rest.strip_suffix(']')?.parse::<usize>().ok());
 
             match index.and_then(|index| flag.rules.get(index)) {
-                Some(rule) => format!(
+                // The node adds this rule itself. If an earlier one takes its users, they stay out of the experiment as well.
+                Some(rule)
+                    if finding.code == "rule-never-matches"
+                        && is_audience_rule(flag, &rule.id)
+                        && !is_audience_rule(before.1, &rule.id) =>
+                {
+                    None
+                }
+                Some(rule) => Some(format!(
                     "rule {} {}",
                     rule.id,
                     finding
                         .message
                         .replacen("unreachable:", "is unreachable, because", 1)
-                ),
-                None => finding.message,
+                )),
+                None => Some(finding.message),
             }
         };
 
-        about_serving.map(describe).collect::<Vec<_>>()
+        about_serving.filter_map(describe).collect::<Vec<_>>()
     });
 
     new.into_iter()
@@ -813,8 +821,7 @@ fn kill_switch_note(old: &Flag, new: &Flag, change: &ChangeRequest) -> Option<St
         && old.rules == new.rules
         && old.disabled == new.disabled
         && old.default_variant == new.default_variant
-        && !new.archived
-        && !new.disabled
+        && old.archived == new.archived
     {
         return None;
     }

@@ -673,9 +673,14 @@ impl Plan<'_> {
                 Some(conditions) => format!("with {conditions} take part (the segment {segment})"),
                 None => format!("of the segment {segment} take part, as in the earlier test"),
             };
+            let kept = if self.flag.rules.is_empty() {
+                control
+            } else {
+                "their variant"
+            };
             page.line(
                 Tone::Plain,
-                format!("Only users {who}. Others keep {control}, also after a ship."),
+                format!("Only users {who}. Others keep {kept}, also after a ship."),
             );
         }
 

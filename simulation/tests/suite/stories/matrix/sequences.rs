@@ -31,7 +31,7 @@ const LEFT_OUT: [&str; 7] = [
 type NamedStep = (&'static str, Door, Then);
 
 /// Situations with steps that chance seldom draws.
-const CHOSEN: [(&str, &[NamedStep]); 5] = [
+const CHOSEN: [(&str, &[NamedStep]); 10] = [
     (
         "experiment-in-germany",
         &[
@@ -72,6 +72,45 @@ const CHOSEN: [(&str, &[NamedStep]); 5] = [
         &[
             ("cancel-rollout", Door::Command, Then::Nothing),
             ("schedule", Door::Command, Then::Nothing),
+        ],
+    ),
+    (
+        "schedule",
+        &[
+            ("experiment-in-germany", Door::Request, Then::Nothing),
+            ("ship", Door::Command, Then::Nothing),
+            ("experiment-on-a-share", Door::Command, Then::Nothing),
+        ],
+    ),
+    (
+        "rules",
+        &[
+            ("kill", Door::Command, Then::Nothing),
+            ("off", Door::Command, Then::Nothing),
+            ("owner-everywhere", Door::Command, Then::Nothing),
+        ],
+    ),
+    (
+        "overdue-schedule",
+        &[
+            ("cancel-schedule", Door::Command, Then::Nothing),
+            ("rollout-in-germany", Door::Command, Then::Undo),
+        ],
+    ),
+    (
+        "new",
+        &[
+            ("limit-protection", Door::Command, Then::Nothing),
+            ("rollout-in-germany", Door::Command, Then::Nothing),
+        ],
+    ),
+    (
+        "experiment-in-germany",
+        &[
+            ("ship", Door::Command, Then::Nothing),
+            ("off", Door::Command, Then::Nothing),
+            ("on-for-pros", Door::Command, Then::Nothing),
+            ("archive", Door::Command, Then::Undo),
         ],
     ),
 ];

@@ -33,6 +33,13 @@ const EVALUATED: [(&str, &str, &str); 4] = [
 /// Every flag of the matrix names its variants from this list.
 const VARIANTS: [&str; 3] = ["off", "on", "alt"];
 
+const RELEASES: [Subject; 4] = [
+    Subject::Rollout,
+    Subject::Ramp,
+    Subject::Experiment,
+    Subject::Campaign,
+];
+
 /// Fields that the node fills in, which say nothing that another field or the crowd does not.
 const DERIVED: [&str; 19] = [
     "name",
@@ -92,6 +99,8 @@ pub struct View {
     pub holds: Vec<Hold>,
     /// The names of the pending schedules that a freeze stops. It stops only increases.
     pub frozen_schedules: Vec<String>,
+    /// The names of the rollouts, ramps, experiments and campaigns that a freeze delays.
+    pub frozen_releases: Vec<String>,
 }
 
 fn evaluate_crowd(story: &Story, environment: &str, flag: &str) -> Vec<Served> {
@@ -154,7 +163,7 @@ fn holds_of_cart(state: &State) -> Vec<Hold> {
     holds.iter().map(|active| active.hold).collect()
 }
 
-fn frozen_schedules(state: &State) -> Vec<String> {
+fn frozen(state: &State, subjects: &[Subject]) -> Vec<String> {
     let is_freeze = |reason: &standing::Reason| {
         matches!(reason.hold(), Some(Hold::Freeze | Hold::Restore))
             || matches!(reason, standing::Reason::MissedInFreeze { .. })
@@ -162,7 +171,7 @@ fn frozen_schedules(state: &State) -> Vec<String> {
     state
         .standings("production")
         .into_iter()
-        .filter(|entry| entry.subject == Subject::Schedule && entry.reasons.iter().any(is_freeze))
+        .filter(|entry| subjects.contains(&entry.subject) && entry.reasons.iter().any(is_freeze))
         .map(|entry| entry.name)
         .collect()
 }
@@ -220,7 +229,11 @@ impl View {
                 .map(|decision| (key_of(&decision.name).to_owned(), decision.status()))
                 .collect(),
             holds: story.host().replica.read(holds_of_cart),
-            frozen_schedules: story.host().replica.read(frozen_schedules),
+            frozen_schedules: story
+                .host()
+                .replica
+                .read(|state| frozen(state, &[Subject::Schedule])),
+            frozen_releases: story.host().replica.read(|state| frozen(state, &RELEASES)),
         }
     }
 

@@ -312,6 +312,22 @@ pub fn confirmed(record: &Record) -> Vec<Finding> {
     findings
 }
 
+/// Whether a warning names a freeze or a limit that really is in the way of what the write has started.
+fn names_an_obstacle(before: &View, after: &View, warning: &str) -> bool {
+    let frozen = |view: &View| view.frozen_schedules.len() + view.frozen_releases.len();
+    let is_delayed = frozen(after) > frozen(before);
+    let is_restored = after.holds.contains(&Hold::Restore);
+    let names_the_hold = warning.contains("freeze") || (is_restored && warning.contains("backup"));
+
+    let limit = after.oversight.limits.unwrap_or_default().protection();
+    let is_limited =
+        limit != v1::AutonomyLevel::Unspecified && limit < v1::AutonomyLevel::A3Guarded;
+    let has_started = !before.has_automation() && after.has_automation();
+
+    (is_delayed && names_the_hold)
+        || (has_started && is_limited && warning.contains("protection level"))
+}
+
 /// A write is healthy if it changes nothing but labels, or if it is an everyday edit of a flag on which nothing else rests.
 pub fn no_false_warning(record: &Record) -> Vec<Finding> {
     const LABELS: [&str; 5] = ["/owner", "/description", "/tags", "/unit", "/team"];
@@ -320,7 +336,10 @@ pub fn no_false_warning(record: &Record) -> Vec<Finding> {
     let is_label = |path: &String| {
         LABELS.iter().any(|label| path.contains(label)) && !path.contains("unitCount")
     };
-    let is_relabelling = !changed.is_empty() && changed.keys().all(is_label);
+    // An experiment has no fields here, so its start may show only as the description of its new layer.
+    let starts_experiment =
+        after.experiments.len() > before.experiments.len() && after.experiment().is_some();
+    let is_relabelling = !changed.is_empty() && changed.keys().all(is_label) && !starts_experiment;
     let operation = record.step.operation;
     let cart = before.cart();
     let has_simple_rules = cart.targeting.is_empty()
@@ -356,6 +375,7 @@ pub fn no_false_warning(record: &Record) -> Vec<Finding> {
     );
     let beginning = |warning: &str| Vec::from_iter(warning.split(' ').take(6)).join(" ");
     warnings
+        .filter(|warning| !names_an_obstacle(before, after, warning))
         .map(|warning| finding(beginning(warning), warning))
         .collect()
 }

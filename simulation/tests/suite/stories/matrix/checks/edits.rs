@@ -139,6 +139,23 @@ fn default_stand_in(record: &Record) -> Option<String> {
     (record.step.operation.name == "default").then(|| audience_of(outside))
 }
 
+/// Whether the field is an ended experiment's audience rule that only repeated the default, and that a revert has left out.
+fn is_dropped_stand_in(record: &Record, path: &str) -> bool {
+    let cart = record.before.cart();
+    let default = cart.default_variant.clone().map(Serve::Variant);
+    let is_idle = |last: &Rule| {
+        cart.audience_rules.contains_key(&last.id)
+            && last.serve == default
+            && path == format!("flags/cart/rules/{}", audience_of(last))
+    };
+    let inverse = record.step.operation.inverse_in(&record.before);
+
+    cart.allocation.is_none()
+        && cart.rules.last().is_some_and(is_idle)
+        && inverse.is_some_and(|line| line.starts_with("flag revert "))
+        && record.last_view().flag_field(path).is_none()
+}
+
 /// Whether the operation sets the default, which this user gets in place of a rule's variant for failing a prerequisite.
 fn sets_default_behind_prerequisite(record: &Record, user: &User) -> bool {
     let before = &record.before;
@@ -361,7 +378,9 @@ pub fn undo(record: &Record) -> Vec<Finding> {
         (is_edited && user.country == "FR") || is_redrawn(&record.before, &later.view, user)
     });
     findings.extend(changed(&record.before, &later.view, |path| {
-        (is_edited && path.contains("\"FR\"")) || path.starts_with("segments/country-de")
+        (is_edited && path.contains("\"FR\""))
+            || path.starts_with("segments/country-de")
+            || is_dropped_stand_in(record, path)
     }));
     let french = crowd::groups().filter(|group| group.country == "FR");
     if is_edited
