@@ -128,7 +128,10 @@ mod tests {
                     let bytes = (0..hex.len())
                         .step_by(2)
                         .map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap());
-                    [b'"'].into_iter().chain(bytes).chain([b'"']).collect()
+                    std::iter::once(b'"')
+                        .chain(bytes)
+                        .chain(std::iter::once(b'"'))
+                        .collect()
                 }
             };
 
