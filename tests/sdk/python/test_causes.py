@@ -91,7 +91,7 @@ class Causes(NodeTest):
         names = {
             None: "from%2Fenvironment",
             " ": "from%2Fenvironment",
-            "\ud83d\r\nx": "%EF%BF%BD%0D%0Ax",
+            "\ud83d\r\nx": "%3F%0D%0Ax",
             "é" * 99: "%C3%A9" * 64,
         }
         with patch.dict(os.environ, OTEL_SERVICE_NAME="from/environment"):
