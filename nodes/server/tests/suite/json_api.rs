@@ -228,7 +228,7 @@ async fn every_documented_method_is_served_and_needs_a_token() {
 
     assert_eq!(
         document["components"]["schemas"]["Outcome"]["properties"]["value"]["description"],
-        "Absent: the event counts for a proportion or a count, and gets MISSING_VALUE from a metric that needs a value."
+        "Absent, NaN or infinite: the event counts for a proportion or a count, and gets MISSING_VALUE from a metric that needs a value."
     );
 
     let paths = document["paths"].as_object().unwrap();
