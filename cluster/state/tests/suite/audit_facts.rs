@@ -274,8 +274,8 @@ fn a_restored_backup_keeps_the_facts() {
     };
     driver.state.restore(&restoration).unwrap();
 
-    // The first record is the raise, which was applied below the level that stores facts.
-    assert!(backed_up[1..].iter().all(|record| record.facts.is_some()));
+    // The cluster's first record and the raise come from below the level that stores facts.
+    assert!(backed_up[2..].iter().all(|record| record.facts.is_some()));
     assert_eq!(driver.state.audit_from(1, backed_up.len()), backed_up);
     assert!(driver.state.verify_audit().intact);
 }
