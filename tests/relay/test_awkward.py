@@ -29,9 +29,8 @@ class AwkwardValues(unittest.TestCase):
         token = cluster.create_token("service", "--role evaluate --role track --in production")
         cluster.run("flag create menu")
         cluster.run("metric set sales --kind count")
-        cluster.run(
-            "experiment create menu --flag menu --arm off --arm on --established on --policy fixed --primary-metric sales"
-        )
+        arms = "--arm off --arm on --established on"
+        cluster.run(f"experiment create menu --flag menu {arms} --policy fixed --primary-metric sales")
         cluster.run("experiment start menu")
 
         users = ["healthy", *(row["reads"] for row in rows if row["kind"] == "id" and "reads" in row)]
@@ -53,7 +52,7 @@ class AwkwardValues(unittest.TestCase):
 
         def sales() -> float:
             arms = cluster.read("experiment status menu")["arms"]
-            return sum(metric["total"] for arm in arms for metric in arm["metrics"])
+            return sum(metric.get("total", 0) for arm in arms for metric in arm["metrics"])
 
         expected = sum(2 if "refused" in row else 3 for row in rows)
         wait_for("the events of the exposed users", lambda: sales() == expected)

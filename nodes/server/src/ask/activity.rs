@@ -99,6 +99,23 @@ pub async fn records(caller: &Caller, name: &str) -> Result<Vec<AuditRecord>, St
     .unwrap_or_default())
 }
 
+/// The audit records of the change requests that name a flag, from its oldest kept version on.
+async fn request_records(
+    caller: &Caller,
+    key: &str,
+    versions: &[FlagVersionRecord],
+) -> Result<Vec<AuditRecord>, Status> {
+    let times = versions.iter().filter_map(|version| version.time);
+    let period = Intent {
+        since: times.map(|time| time.seconds).min(),
+        ..Intent::default()
+    };
+    let requests = caller.name("changes", "");
+    let names_flag = |record: &AuditRecord| record.flags.iter().any(|flag| flag == key);
+    let found = audit(caller, &requests, &period, names_flag).await?;
+    Ok(found.unwrap_or_default())
+}
+
 fn principal(record: &AuditRecord) -> &str {
     record
         .principal
@@ -236,6 +253,7 @@ fn timeline(
     step: &Step,
     versions: &[FlagVersionRecord],
     records: &[AuditRecord],
+    requests: &[AuditRecord],
     older: &kept::Older,
 ) -> Vec<String> {
     let most = step.intent.count.unwrap_or(MAX_ITEMS).min(MAX_ITEMS);
@@ -249,10 +267,15 @@ fn timeline(
             is_record_of(record, version, versions) && record.action.ends_with(&version.change)
         };
 
+        let its_request = requests
+            .iter()
+            .find(|request| is_record_of(request, version, versions));
+
         let reason = Some(&version.description)
             .filter(|description| !description.is_empty())
             .cloned()
             .or_else(|| records.iter().filter(is_its_record).find_map(given_reason))
+            .or_else(|| Some(format!("change {}", key_of(&its_request?.resource))))
             .map(|reason| format!(": {}", reason.replace(char::is_control, " ")));
 
         let time = moment_text(version.time.as_ref());
@@ -287,6 +310,7 @@ pub async fn history_for(caller: &Caller, step: &Step) -> Result<Vec<String>, St
     let key = &intent.flag;
     let versions = versions(caller, &intent.flag);
     let records = records(caller, &caller.name("flags", key)).await?;
+    let requests = request_records(caller, key, &versions).await?;
     let mut shortened = Shortened::default();
     shortened.add(key, &versions, intent);
     let is_wanted = |record: &AuditRecord| scope::is_by(caller, step, record.principal.as_ref());
@@ -296,7 +320,9 @@ pub async fn history_for(caller: &Caller, step: &Step) -> Result<Vec<String>, St
         "Changes to {key}{}, newest first:",
         scope::text(step)
     )];
-    lines.extend(timeline(caller, step, &versions, &records, &older));
+    lines.extend(timeline(
+        caller, step, &versions, &records, &requests, &older,
+    ));
     lines.extend(older.note.clone());
     if !shortened.is_empty() {
         lines.extend(kept::audit_note(caller, intent));
