@@ -10,9 +10,23 @@ use std::hint::black_box;
 
 use featureops_evaluation::flagd::{export, export_for_sync, import};
 use featureops_flagfile::{line_of, parse, read, rewrite, yaml_of_json};
-use featureops_proto::v1::Environment;
+use featureops_proto::v1::{Environment, Flag};
 use libfuzzer_sys::fuzz_target;
 use serde_json::{Value, json};
+
+/// A flag without the fields for which a flagd document has no place.
+fn as_flagd_keeps(flag: Flag) -> Flag {
+    Flag {
+        description: String::new(),
+        tags: Vec::new(),
+        safe_variant: None,
+        owner: String::new(),
+        purpose: 0,
+        origin: None,
+        for_clients: false,
+        ..flag
+    }
+}
 
 fn flagd_document(text: &str) {
     let Ok(imported) = import(text, "production", &Environment::default()) else {
@@ -21,7 +35,8 @@ fn flagd_document(text: &str) {
     let _ = export_for_sync(&imported.flags, &imported.environment);
     let document = export(&imported.flags, &imported.environment).to_string();
     let again = import(&document, "production", &imported.environment);
-    assert_eq!(again.map(|again| again.flags), Ok(imported.flags));
+    let kept: Vec<Flag> = imported.flags.into_iter().map(as_flagd_keeps).collect();
+    assert_eq!(again.map(|again| again.flags), Ok(kept));
 }
 
 /// Edits the file in place, as an export into it does.
